@@ -36,6 +36,7 @@ ROWS = (
     "repeated listing",
     "idle second",
     "10 gets/s",
+    "drained job",
 )
 
 
@@ -79,7 +80,7 @@ def measure(layout: str, rows: list[str], profile_lines: int, in_flight: int) ->
         reading = kv.get(key(number))
         return deferLater(cluster.reactor, 0.1, lambda: reading)
 
-    calls: dict[str, tuple[Callable[[int], Awaitable[object]], int, int]] = {
+    calls: dict[str, tuple[Callable[[int], Awaitable[object]], int, float]] = {
         # the call, how often it is made, and how many calls make one result
         "put": (lambda n: kv.put(key(n), VALUE), CALLS, 1),
         "get": (lambda n: kv.get(key(n)), CALLS, 1),
@@ -98,6 +99,11 @@ def measure(layout: str, rows: list[str], profile_lines: int, in_flight: int) ->
         "repeated listing": (lambda _: listing(0), 8, 1),
         "idle second": (lambda _: deferLater(cluster.reactor, 1), 3, 1),
         "10 gets/s": (slow_get, 30, 10),
+        "drained job": (
+            lambda n: kv.queue(f"q{n}").work(id, concurrency=in_flight, until_empty=True),
+            1,
+            1 / CALLS,
+        ),
     }
 
     async def repeat(row: str, first: int) -> None:
@@ -127,6 +133,8 @@ def measure(layout: str, rows: list[str], profile_lines: int, in_flight: int) ->
         cluster.run(kv.change_map("set", "groups", layout))
         cluster.advance(30)
         cluster.run(kv.put_many({key(number): VALUE for number in range(9 * LISTED_KEYS)}))
+        for jobs in map(kv.queue, ("q0", "q1") if "drained job" in rows else ()):
+            cluster.run(kv.transaction(*(jobs.enqueue(VALUE) for _ in range(CALLS))))
         return {row: cost(row) for row in rows}
 
 

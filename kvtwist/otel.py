@@ -1,18 +1,24 @@
 """OpenTelemetry spans and metrics for any client: ``Client(peers, on_call=Telemetry())``.
 
-It needs the extra ``kvtwist[otel]``, and follows the semantic conventions for database clients.
+It needs the extra ``kvtwist[otel]``, and follows the semantic conventions for database clients and
+for messaging.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from time import time_ns
+from typing import Any, Final
 
 from kvtwist import __version__
 from kvtwist.api.records import CallReport
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
+from kvtwist.recipes.queues.model.failures import type_name
+from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, TraceContext
 
 try:
-    from opentelemetry import metrics, trace
+    from opentelemetry import context, metrics, trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError as error:
     raise ImportError(
         "kvtwist.otel needs OpenTelemetry: install the extra kvtwist[otel]"
@@ -21,12 +27,32 @@ except ImportError as error:
 __all__ = ["Telemetry"]
 
 BUCKETS_SECONDS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
+_MESSAGING_BUCKETS_SECONDS: Final = (
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.075,
+    0.1,
+    0.25,
+    0.5,
+    0.75,
+    1,
+    2.5,
+    5,
+    7.5,
+    10,
+)
+_TRACESTATE_CHARACTERS_MAX: Final = 512
+_W3C: Final = TraceContextTextMapPropagator()
 
 
-class Telemetry:
+class Telemetry(JobTracer):
     """An ``on_call`` hook that records each call as a span, and its duration in a histogram.
 
-    :param include_keys: Whether spans get the key, and the text of errors, which can name keys.
+    It also gives each attempt of a job a span in the trace that has put the job.
+
+    :param include_keys: Whether spans get keys, the ids of jobs, and the text of kvtwist's errors.
     :param tracer_provider: Where the spans go. The default is the global provider.
     :param meter_provider: Where the histogram goes. The default is the global provider.
     """
@@ -40,9 +66,20 @@ class Telemetry:
     ) -> None:
         self._include_keys = include_keys
         self._tracer = trace.get_tracer("kvtwist", __version__, tracer_provider)
-        self._durations = metrics.get_meter(
-            "kvtwist", __version__, meter_provider
-        ).create_histogram(
+        meter = metrics.get_meter("kvtwist", __version__, meter_provider)
+        self._messaging = {
+            operation: (
+                meter.create_histogram(
+                    duration, "s", explicit_bucket_boundaries_advisory=_MESSAGING_BUCKETS_SECONDS
+                ),
+                meter.create_counter(count, "{message}"),
+            )
+            for operation, duration, count in (
+                ("send", "messaging.client.operation.duration", "messaging.client.sent.messages"),
+                ("process", "messaging.process.duration", "messaging.client.consumed.messages"),
+            )
+        }
+        self._durations = meter.create_histogram(
             "db.client.operation.duration",
             unit="s",
             description="Duration of database client operations.",
@@ -64,10 +101,8 @@ class Telemetry:
             and call.operation == "wait"
         )
         if has_failed := not is_answer and call.outcome != "cancelled":
-            kind = type(call.error)
-            attributes["error.type"] = f"{kind.__module__}.{kind.__qualname__}".removeprefix(
-                "builtins."
-            )
+            assert call.error is not None
+            attributes["error.type"] = type_name(call.error)
         start_ns = int(call.started_at * 1e9)
         span = self._tracer.start_span(
             call.operation,
@@ -96,3 +131,76 @@ class Telemetry:
             details["kvtwist.key"] = call.key.decode(errors="backslashreplace")
             details["kvtwist.retry_reason"] = call.retry_reason
         return {name: value for name, value in details.items() if value is not None}
+
+    def _send_span(self, queue: bytes, ids: Sequence[str]) -> JobSpan:
+        details = {"messaging.batch.message_count": len(ids)} if len(ids) > 1 else {}
+        return self._job_span("send", queue, ids, details, kind=trace.SpanKind.PRODUCER)
+
+    def _process_span(self, queue: bytes, id: str, attempt: int, sender: TraceContext) -> JobSpan:
+        parent = _extracted(sender)
+        linked = (each.get_span_context() for each in (parent, trace.get_current_span()))
+        return self._job_span(
+            "process",
+            queue,
+            [id],
+            {"messaging.kvtwist.attempt": attempt},
+            kind=trace.SpanKind.CONSUMER,
+            context=trace.set_span_in_context(parent),
+            links=[trace.Link(each) for each in linked if each.is_valid],
+        )
+
+    def _remote_span(self, context: TraceContext) -> JobSpan:
+        return JobSpan(context, lambda: _enter(_extracted(context)), lambda _: None)
+
+    def _job_span(
+        self,
+        operation: str,
+        queue: bytes,
+        ids: Sequence[str],
+        details: dict[str, Any],
+        **options: Any,
+    ) -> JobSpan:
+        name, start_ns = queue.decode(errors="backslashreplace"), time_ns()
+        attributes = {
+            "messaging.system": "kvtwist",
+            "messaging.operation.name": operation,
+            "messaging.operation.type": operation,
+            "messaging.destination.name": name,
+        }
+        if self._include_keys and len(ids) == 1:
+            details["messaging.message.id"] = ids[0]
+
+        def record(ending: tuple[str, int]) -> None:
+            error_type, end_ns = ending
+            if error_type:
+                attributes["error.type"] = error_type
+                span.set_attribute("error.type", error_type)
+                span.set_status(trace.StatusCode.ERROR)
+            span.end(end_ns)
+            durations, messages = self._messaging[operation]
+            durations.record(
+                max(0, end_ns - start_ns) / 1e9, attributes, trace.set_span_in_context(span)
+            )
+            messages.add(len(ids), attributes)
+
+        span = self._tracer.start_span(
+            f"{operation} {name}", attributes=attributes | details, start_time=start_ns, **options
+        )
+        return JobSpan(_injected(span), lambda: _enter(span), record)
+
+
+def _enter(span: trace.Span) -> None:
+    context.attach(trace.set_span_in_context(span))
+
+
+def _injected(span: trace.Span) -> TraceContext:
+    headers: dict[str, str] = {}
+    _W3C.inject(headers, trace.set_span_in_context(span))
+    state = headers.get("tracestate", "")
+    return headers.get("traceparent", ""), state if len(state) <= _TRACESTATE_CHARACTERS_MAX else ""
+
+
+def _extracted(stored: TraceContext) -> trace.Span:
+    """Return an invalid span for a context that is empty or damaged."""
+    headers = {"traceparent": stored[0], "tracestate": stored[1]}
+    return trace.get_current_span(_W3C.extract(headers, context.Context()))

@@ -48,6 +48,7 @@ from kvtwist.client import (
     ScheduleInfo,
     Touch,
     TransactionResult,
+    WorkerInfo,
 )
 from kvtwist.client import Client as TwistedClient
 from kvtwist.client import Scan as TwistedScan
@@ -105,6 +106,7 @@ __all__ = [
     "TypedQueue",
     "TypedView",
     "Watch",
+    "WorkerInfo",
 ]
 
 TypedView: TypeAlias = _view.TypedView[Asyncio, T]

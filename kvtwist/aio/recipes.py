@@ -158,6 +158,8 @@ class Job(ClaimedJob):
     _give_back = awaited(twisted_client.Job._give_back)
     _retry = awaited(twisted_client.Job.retry)
     _release = awaited(twisted_client.Job.release)
+    _fail = awaited(twisted_client.Job.fail)
+    progress = awaited(twisted_client.Job.progress)
 
     def done(
         self,
@@ -232,6 +234,21 @@ class Job(ClaimedJob):
         """
         self._called()
         return self._release(delay_seconds, wait_seconds=wait_seconds)
+
+    def fail(
+        self, error: BaseException | str, *, wait_seconds: Duration | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """Make the job a dead letter at once, however many attempts it has left.
+
+        :param error: an exception, which is stored with its traceback, or a text.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        return self._fail(error, wait_seconds=wait_seconds)
 
 
 class _Values(AsyncIterator[bytes | None]):
@@ -319,6 +336,7 @@ class Queue(NamedQueue, HasTypedJobs):
     cancel = awaited(twisted_client.Queue.cancel)
     schedules = awaited(twisted_client.Queue.schedules)
     unschedule = awaited(twisted_client.Queue.unschedule)
+    workers = awaited(twisted_client.Queue.workers)
 
     def take(
         self,
@@ -362,6 +380,7 @@ class Queue(NamedQueue, HasTypedJobs):
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
+        raise_errors: bool = False,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -382,6 +401,8 @@ class Queue(NamedQueue, HasTypedJobs):
             for them.
         :param job_scope: a function from the untyped job to a context manager that surrounds
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
+        :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
+            the worker, and is raised here. This is for tests.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -393,6 +414,7 @@ class Queue(NamedQueue, HasTypedJobs):
             grace_seconds,
             until_empty,
             hang_seconds,
+            raise_errors,
         )
         handle = scoped(handle, job_scope, is_async=True)
         _check_stop(stop)
@@ -408,6 +430,7 @@ class Queue(NamedQueue, HasTypedJobs):
         schedule: Schedule,
         value: bytes | str = b"",
         *,
+        overlap: bool = True,
         stop: asyncio.Event | None = None,
     ) -> Coroutine[Any, Any, None]:
         """Add a job with `value` for each time of a schedule, until this call is stopped.
@@ -419,12 +442,14 @@ class Queue(NamedQueue, HasTypedJobs):
         :param name: calls with the same name, on the same queue, share their jobs.
         :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
             interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param overlap: if false, a time gets no job while the previous job is waiting, delayed or
+            running.
         :param stop: an event that ends the call when you set it.
         :raises ValueError: at once, if the expression or the interval is invalid.
         :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
             or if the client is closed.
         """
-        series = checked_series(name, schedule, value)
+        series = checked_series(name, schedule, value, overlap)
         _check_stop(stop)
 
         async def run() -> None:  # apart, so that `create_task` cannot hide a bad schedule

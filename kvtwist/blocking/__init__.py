@@ -51,6 +51,7 @@ from kvtwist.client import (
     ScheduleInfo,
     Touch,
     TransactionResult,
+    WorkerInfo,
 )
 from kvtwist.client import Client as TwistedClient
 from kvtwist.client import Scan as TwistedScan
@@ -108,6 +109,7 @@ __all__ = [
     "TypedQueue",
     "TypedView",
     "Watch",
+    "WorkerInfo",
 ]
 
 TypedView: TypeAlias = _view.TypedView[Blocking, T]

@@ -145,6 +145,8 @@ class Job(_Lock, ClaimedJob):
     _give_back = blocked(twisted_client.Job._give_back)
     retry = blocked(twisted_client.Job.retry)
     release = blocked(twisted_client.Job.release)
+    fail = blocked(twisted_client.Job.fail)
+    progress = blocked(twisted_client.Job.progress)
 
     def give_back(self) -> Any:
         """Count this attempt as failed, and run the job again after the queue's backoff.
@@ -245,6 +247,7 @@ class Queue(NamedQueue, HasTypedJobs):
     cancel = blocked(twisted_client.Queue.cancel)
     schedules = blocked(twisted_client.Queue.schedules)
     unschedule = blocked(twisted_client.Queue.unschedule)
+    workers = blocked(twisted_client.Queue.workers)
 
     def work(
         self,
@@ -257,6 +260,7 @@ class Queue(NamedQueue, HasTypedJobs):
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
+        raise_errors: bool = False,
         stop: threading.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -277,6 +281,8 @@ class Queue(NamedQueue, HasTypedJobs):
             for them.
         :param job_scope: a function from the untyped job to a context manager that surrounds
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
+        :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
+            the worker, and is raised here. This is for tests.
         :param stop: an event that stops the worker when you set it. On the main thread, SIGTERM and
             Ctrl-C stop it too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -288,6 +294,7 @@ class Queue(NamedQueue, HasTypedJobs):
             grace_seconds,
             until_empty,
             hang_seconds,
+            raise_errors,
         )
         checked_function("handle", handle)
         handle = scoped(handle, job_scope, is_async=False)
@@ -307,6 +314,7 @@ class Queue(NamedQueue, HasTypedJobs):
         schedule: Schedule,
         value: bytes | str = b"",
         *,
+        overlap: bool = True,
         stop: threading.Event | None = None,
     ) -> None:
         """Add a job with `value` for each time of a schedule, until this call is stopped.
@@ -318,12 +326,14 @@ class Queue(NamedQueue, HasTypedJobs):
         :param name: calls with the same name, on the same queue, share their jobs.
         :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
             interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param overlap: if false, a time gets no job while the previous job is waiting, delayed or
+            running.
         :param stop: an event that ends the call when you set it.
         :raises ValueError: at once, if the expression or the interval is invalid.
         :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
             or if the client is closed.
         """
-        series = checked_series(name, schedule, value)
+        series = checked_series(name, schedule, value, overlap)
         _check_stop(stop)
 
         def make(threads: Threads) -> Scheduler:

@@ -34,6 +34,7 @@ from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.managing.workers import WorkerInfo
 from kvtwist.recipes.queues.queue import Queue
 from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
 from kvtwist.recipes.queues.scheduling.times import Schedule
@@ -96,6 +97,7 @@ __all__ = [
     "TypedView",
     "Values",
     "Watch",
+    "WorkerInfo",
 ]
 
 TypedView: TypeAlias = _view.TypedView[Twisted, T]

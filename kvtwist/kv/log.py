@@ -10,7 +10,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
@@ -27,6 +27,7 @@ Hook: TypeAlias = Callable[[CallReport], object]
 IS_IN_HOOK: Final = ContextVar[bool]("kvtwist_is_in_hook")
 """The calls of a hook are not reported, or they would cause each other for ever."""
 
+_Report = TypeVar("_Report")
 _log = Logger(namespace="kvtwist.client")
 
 
@@ -60,7 +61,9 @@ class Log:
         """Log an error that has no traceback."""
         _log.error("{text}", text=_line(subject, news))
 
-    def call_hook(self, hook: Hook, report: CallReport, context: Context) -> None:
+    def call_hook(
+        self, hook: Callable[[_Report], object], report: _Report, context: Context
+    ) -> None:
         """Call the program's ``on_call`` in *context*. Its exceptions are only logged."""
 
         def call() -> None:

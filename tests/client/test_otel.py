@@ -13,7 +13,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import aio, blocking
-from kvtwist.errors import ConditionsFailed, NotANumber
+from kvtwist.errors import ConditionsFailed, NotANumber, TooLarge
 from kvtwist.otel import BUCKETS_SECONDS, Telemetry
 from tests.client.node_thread import NodeThread
 
@@ -98,3 +98,60 @@ class TelemetryTests(SynchronousTestCase):
         with blocking.Client(self.node.peers, on_call=lambda _: go.wait()) as kv:
             self.assertEqual([kv.increment("k").number for _ in range(3)], [1, 2, 3])
             go.set()
+
+    def named(self, name):
+        return [each for each in self.spans() if each.name == name]
+
+    def test_each_attempt_is_in_the_trace_that_has_put_its_job(self):
+        def handle(job):
+            with self.span("handler"):
+                1 / (job.attempt - 1)
+
+        async def work():
+            async with aio.Client(self.node.peers, on_call=hook) as kv:
+                await kv.queue("b", backoff=0).work(handle, until_empty=True)
+
+        hook = self.hook()
+        with self.assertLogs("kvtwist"), blocking.Client(self.node.peers, on_call=hook) as kv:
+            with self.span("request") as request:
+                kv.queue("a").put("")
+                delayed = kv.queue("b").put("", delay_seconds=600)
+            self.assertTrue(kv.queue("b").retry(delayed))
+            with self.span("worker") as worker:
+                kv.queue("a", backoff=0).work(handle, until_empty=True)
+                asyncio.run(work())
+        parents = [each.parent.span_id for each in self.named("handler")]
+        for queue in "ab":
+            (send,), attempts = self.named(f"send {queue}"), self.named(f"process {queue}")
+            self.assertEqual((send.kind, send.parent), (SpanKind.PRODUCER, request.context))
+            errors = [each.attributes.get("error.type") for each in attempts]
+            self.assertEqual(errors, ["ZeroDivisionError", None])
+            for each in attempts:
+                self.assertEqual(each.parent[:2], send.context[:2])
+                links = [link.context[:2] for link in each.links]
+                self.assertEqual(links, [send.context[:2], worker.context[:2]])
+                self.assertIn(each.context.span_id, parents)
+        metrics = self.reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+        self.assertIn("messaging.process.duration", [each.name for each in metrics])
+
+    def test_a_trace_takes_no_write_and_no_room_from_the_program(self):
+        with blocking.Client(self.node.peers, on_call=self.hook()) as kv:
+            jobs = kv.queue("q")
+            jobs.put("")
+            self.assertEqual(len(kv.batch(*(jobs.enqueue("") for _ in range(64)))), 64)
+            self.assertRaises(TooLarge, kv.batch, *(jobs.enqueue("") for _ in range(65)))
+            self.assertEqual(kv.count("q:"), 3 + 2 * 64)
+        errors = [each.attributes.get("error.type") for each in self.named("send q")]
+        self.assertEqual(errors, [None, None, "kvtwist.errors.TooLarge"])
+        writes = [each for each in self.named("batch") + self.named("put") if each.status.is_ok]
+        self.assertEqual(len(writes), 3)  # the two commits, and the queue's index
+
+    def test_a_broken_sampler_fails_no_job(self):
+        self.patch(self.tracers.sampler, "should_sample", lambda *_, **__: 1 / 0)
+        with (
+            self.assertLogs("kvtwist"),
+            blocking.Client(self.node.peers, on_call=self.hook()) as kv,
+        ):
+            job = kv.queue("q").put("")
+            kv.queue("q").work(lambda job: job.done(result="ran"), until_empty=True)
+            self.assertEqual(kv.queue("q").result(job), b"ran")

@@ -120,6 +120,30 @@ with open("imports", "ab", buffering=0) as imports:
     if imports.tell() == 2:
         os.kill(os.getpid(), 15)
 """
+TRACED = """
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider, export
+from kvtwist.otel import Telemetry
+
+def line(span):
+    return f"<{span.name} {span.context.trace_id} {span.attributes.get('error.type')}>\\n"
+
+trace.set_tracer_provider(provider := TracerProvider())
+provider.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter(formatter=line)))
+jobs = Client(on_call=Telemetry()).queue("q")
+queues = {jobs: plain}
+
+def chain(job):
+    job.done(jobs.enqueue("report", id="report"), jobs.enqueue("crash"))
+
+def report(job):
+    trace.get_tracer("app").start_span("own").end()
+    job.progress("half")
+    try:
+        {}[kv.queue("q").show(job.id).progress]
+    except KeyError as error:
+        job.fail(error)
+"""
 CACHING = """
 from django.conf import settings
 from django.core.cache import caches
@@ -250,6 +274,17 @@ class PoolTests(SynchronousTestCase):
         worker.wait_for("stopping")
         self.kv.put("draining", "")
         self.assertEqual((worker.wait(), self.jobs.show(job).state), (0, "dead"))
+
+    def test_reports_and_traces_cross_the_processes(self):
+        self.module.write_text(APPLICATION + TRACED)
+        output, _ = self.drain("chain", "--attempts 2", "queues")
+        dead = self.jobs.show("report")
+        self.assertEqual((dead.state, dead.error[:16]), ("dead", "KeyError: 'half'"))
+        self.assertIn("in report", dead.traceback)
+        spans = re.findall(r"<(?:process q|own) (\d+) (\w+)>", output)
+        traces, errors = zip(*spans, strict=True)
+        self.assertEqual(len({*traces}), 1)
+        self.assertEqual(sorted(errors), ["ChildProcessError", "KeyError", "None", "None"])
 
     def test_eight_slots_run_each_typed_job_once_through_an_outage(self):
         self.module.write_text(TYPED)

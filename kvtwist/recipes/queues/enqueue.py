@@ -4,17 +4,17 @@ A job with a chosen id is put on condition that no value has that id. If one has
 sent again without the job, on the opposite condition. So the choice is part of the commit.
 
 Hints must not take the room of a program's operations. So if a request is too large with them, it
-is sent without them, and they follow.
+is sent without them, and they follow. A job's trace context is then left out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, wraps
 from secrets import randbits
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 
@@ -34,8 +34,11 @@ from kvtwist.api.operations import (
 from kvtwist.errors import ConditionsFailed, JobExists, KvtwistError, TooLarge
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.held import HeldLock, check_held, fenced
+from kvtwist.recipes.queues.model.failures import type_name
 from kvtwist.recipes.queues.model.layout import (
+    HINT_SECONDS,
     JOB,
+    NOTE,
     TIMED,
     Layout,
     due_seconds,
@@ -44,9 +47,11 @@ from kvtwist.recipes.queues.model.layout import (
     shown,
 )
 from kvtwist.recipes.queues.model.notes import Note
+from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, begin_span
 from kvtwist.recipes.queues.source import Source, known_queue
 
 Kind = Literal["batch", "transaction"]
+_Method = TypeVar("_Method", bound=Callable[..., object])
 HINTS_AT_ONCE: Final = 50
 """With their conditions, they fit into one transaction of etcd."""
 
@@ -59,20 +64,48 @@ class _NewJob:
     place: bytes
     delay_seconds: float
     exists: bool = False
+    span: JobSpan | None = None
 
     @property
     def data(self) -> bytes:
         return self.source.layout.data(self.stored_id)
 
-    def puts(self) -> list[Put]:
+    def puts(self, with_trace: bool) -> list[Put]:
         source, seconds = self.source, self.delay_seconds
         due_at = 0.0 if self.wanted._due_seconds is None else due_seconds(self.place)
         note = Note(put_at=source.seconds(), due_at=due_at) if seconds else None
-        entering = source.layout.enter(self.place, note, seconds)
+        alone = []
+        if with_trace and self.span is not None and self.span.context[0]:
+            parent, state = self.span.context
+            traced = (note or Note(put_at=source.seconds()))._replace(
+                traceparent=parent, tracestate=state
+            )
+            if note is None:  # with a TTL, because release 0.3.0 would leave it behind
+                alone = [Put(source.layout.key(self.place, NOTE), traced.encoded(), HINT_SECONDS)]
+            else:
+                note = traced
+        entering = [*source.layout.enter(self.place, note, seconds), *alone]
         return _whole([Put(self.data, self.wanted.value), *entering])
 
     def hints(self) -> list[Put]:
         return _whole(self.source.layout.hints(self.place, self.delay_seconds))
+
+
+def _send_spans(tracer: JobTracer, jobs: Sequence[_NewJob]) -> list[JobSpan]:
+    """Begin one span for the jobs of each queue."""
+    by_queue: dict[bytes, list[_NewJob]] = {}
+    for job in jobs:
+        by_queue.setdefault(job.source.layout.name, []).append(job)
+    for queue, own in by_queue.items():
+        span = begin_span(
+            own[0].source.kv.links.log,
+            tracer._send_span,
+            queue,
+            [shown(job.stored_id) for job in own],
+        )
+        for job in own:
+            job.span = span
+    return [own[0].span for own in by_queue.values() if own[0].span is not None]
 
 
 async def _send_hints(root: KV, jobs: Sequence[_NewJob], end_seconds: float) -> None:
@@ -140,12 +173,21 @@ class Commit:
                 "two queues with one name, but two prefixes, cannot get the same id here"
             )
         indexing = [each.source.register() for each in jobs]
-        while True:
-            try:
-                results = await self._send(kind, jobs, end_seconds)
-                break
-            except ConditionsFailed as error:
-                self._learn(jobs, error)
+        tracer, error_type = kv.links.on_call, ""
+        spans = _send_spans(tracer, jobs) if isinstance(tracer, JobTracer) else []
+        try:
+            while True:
+                try:
+                    results = await self._send(kind, jobs, end_seconds)
+                    break
+                except ConditionsFailed as error:
+                    self._learn(jobs, error)
+        except Exception as error:
+            error_type = "" if isinstance(error, JobExists | ConditionsFailed) else type_name(error)
+            raise
+        finally:
+            for span in spans:
+                span.end(kv.links.log, error_type)
         for each in indexing:  # the program may exit next
             await each
         return results
@@ -185,13 +227,18 @@ class Commit:
         if jobs:
             timed = timed.with_timeout(end_seconds - kv.seconds())
         send = partial(fenced, self.held, timed.batch if kind == "batch" else timed.transaction)
-        writes = [*plain, *self.own, *(put for job in added for put in job.puts())]
+        writes = [*plain, *self.own, *(put for job in added for put in job.puts(with_trace=True))]
         hints = [*self.cleanup, *(put for job in added for put in job.hints())]
         try:
             results = iter(await send(*writes, *hints, when=when))
         except TooLarge:
-            if not hints:
+            if not hints and not any(job.span for job in added):
                 raise
+            writes = [
+                *plain,
+                *self.own,
+                *(put for job in added for put in job.puts(with_trace=False)),
+            ]
             results = iter(await send(*writes, when=when))
             if self.cleanup:
                 with suppress(KvtwistError):
@@ -239,6 +286,22 @@ def commit_jobs(
     check_held(held)
     commit = Commit(kv, kv.without_prefix(), operations, conditions, held)
     return Deferred.fromCoroutine(commit.send(kind))
+
+
+def refusing_functions(enqueue: _Method) -> _Method:
+    """Explain the `TypeError` of ``enqueue(function, *arguments)``, which is how RQ adds a job."""
+
+    @wraps(enqueue)
+    def call(queue: object, /, *arguments: object, **keywords: object) -> object:
+        try:
+            return enqueue(queue, *arguments, **keywords)
+        except TypeError as error:
+            if len(arguments) > 1 or any(map(callable, arguments)):
+                advice = "The worker chooses a job's function. Add the job with put(value)"
+                raise TypeError(f"{error}. {advice}") from None
+            raise
+
+    return cast("_Method", call)
 
 
 def checked_commit(

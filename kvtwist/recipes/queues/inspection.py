@@ -12,6 +12,7 @@ from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
 from kvtwist.kv.kv import KV
+from kvtwist.recipes.queues.claiming.progress import read_progress_text
 from kvtwist.recipes.queues.finding.clock import is_delayed
 from kvtwist.recipes.queues.finding.survey import LOCK_SECONDS, PAGE_KEYS
 from kvtwist.recipes.queues.model.layout import (
@@ -76,9 +77,12 @@ class JobInfo(_JobFields):
     :ivar worker: the host name, process id and a random suffix of the last attempt's worker.
     :ivar traceback: the traceback of a dead letter's error. It is an attribute, and not in the
         tuple.
+    :ivar progress: what the running attempt has last passed to `Job.progress`. It is an attribute
+        too.
     """
 
     traceback: str | None = None
+    progress: str | None = None
 
 
 class Found(NamedTuple):
@@ -215,10 +219,16 @@ async def _all(source: Source, state: JobState | None) -> AsyncGenerator[Found]:
 
 
 async def _described(source: Source, jobs: list[Found]) -> list[JobInfo]:
-    keys = [source.layout.data(id_of(each.entry.place)) for each in jobs]
-    records = await source.kv.get_many(keys)
-    values = ((each, records[key]) for each, key in zip(jobs, keys, strict=True))
-    return [_info(source, each, record.value) for each, record in values if record]
+    layout, ids = source.layout, [id_of(each.entry.place) for each in jobs]
+    running = [id_of(each.entry.place) for each in jobs if each.entry.is_claimed]
+    records = await source.kv.get_many([*map(layout.data, ids), *map(layout.progress, running)])
+    infos = []
+    for found, stored_id in zip(jobs, ids, strict=True):
+        if record := records[layout.data(stored_id)]:
+            infos.append(info := _info(source, found, record.value))
+            if found.entry.claim and (report := records.get(layout.progress(stored_id))):
+                info.progress = read_progress_text(report.value, found.entry.claim.value)
+    return infos
 
 
 def _info(source: Source, found: Found, value: bytes) -> JobInfo:

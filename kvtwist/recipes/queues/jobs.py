@@ -21,8 +21,10 @@ from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
 from kvtwist.recipes.queues.claiming.job_writes import Removal
+from kvtwist.recipes.queues.claiming.progress import PROGRESS_CHARACTERS_MAX
 from kvtwist.recipes.queues.enqueue import checked_commit
 from kvtwist.recipes.queues.inspection import YEAR_10000_SECONDS
+from kvtwist.recipes.queues.model.failures import ERROR_CHARACTERS_MAX
 from kvtwist.recipes.queues.model.layout import due_seconds, id_of
 from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.model.policy import checked_delay
@@ -132,6 +134,40 @@ class Job(ClaimedJob):
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return self._put_back(Event.RELEASE, delay_seconds, wait_seconds)
+
+    def fail(
+        self, error: BaseException | str, *, wait_seconds: Duration | None = None
+    ) -> Deferred[None]:
+        """Make the job a dead letter at once, however many attempts it has left.
+
+        :param error: an exception, which is stored with its traceback, or a text.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        if not isinstance(error, BaseException | str):
+            raise TypeError(f"fail takes an exception or a str, not {type(error).__name__}")
+        cause = (
+            error[:ERROR_CHARACTERS_MAX] or "its worker has called fail"
+            if isinstance(error, str)
+            else error
+        )
+        return self._attempt.fail(cause, self._limit(wait_seconds))
+
+    def progress(self, text: str) -> Deferred[None]:
+        """Report `text`, which `Queue.show` has as ``progress`` while this attempt runs.
+
+        Call it as often as you like: the latest text is stored at most once a second, and cut to
+        1,000 characters. An outage delays the call by up to a second, and is no error.
+
+        :raises LockLost: once the client knows that the job is cancelled, or no longer its own.
+        """
+        if not isinstance(text, str):
+            raise TypeError(f"the progress is a str, not {type(text).__name__}")
+        return self._attempt.progress(text[:PROGRESS_CHARACTERS_MAX])
 
     async def give_back(self) -> None:
         """Count this attempt as failed, and run the job again after the queue's backoff.

@@ -25,11 +25,12 @@ from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
 from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.queues import inspection
-from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs
+from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs, refusing_functions
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.managing import repair, stats
 from kvtwist.recipes.queues.managing.results import read_result, wait_for_result
+from kvtwist.recipes.queues.managing.workers import WorkerInfo, list_workers
 from kvtwist.recipes.queues.model.layout import Layout, stored
 from kvtwist.recipes.queues.model.policy import (
     Policy,
@@ -80,6 +81,7 @@ class NamedQueue:
         dead = ", dead letters" if self._whole == self._whole.dead else ""
         return f"<Queue {quoted(self._whole.name)}{dead}>"
 
+    @refusing_functions
     def enqueue(
         self,
         value: bytes | str,
@@ -211,6 +213,7 @@ class Queue(NamedQueue, HasTypedJobs):
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
+        raise_errors: bool = False,
     ) -> Deferred[None]:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
 
@@ -230,6 +233,8 @@ class Queue(NamedQueue, HasTypedJobs):
             for them.
         :param job_scope: a function from the untyped job to a context manager that surrounds
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
+        :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
+            the worker, and is raised here. This is for tests.
         """
         options = checked_options(
             handle,
@@ -239,11 +244,14 @@ class Queue(NamedQueue, HasTypedJobs):
             grace_seconds,
             until_empty,
             hang_seconds,
+            raise_errors,
         )
         handle = scoped(handle, job_scope, is_async=True)
         return local_worker(self._source, options, partial(twisted_start, handle)).run()
 
-    def repeat(self, name: str, schedule: Schedule, value: bytes | str = b"") -> Deferred[None]:
+    def repeat(
+        self, name: str, schedule: Schedule, value: bytes | str = b"", *, overlap: bool = True
+    ) -> Deferred[None]:
         """Add a job with `value` for each time of a schedule, until this call is stopped.
 
         Any number of processes can run it, and each time gets exactly one job. Times that pass
@@ -253,11 +261,13 @@ class Queue(NamedQueue, HasTypedJobs):
         :param name: calls with the same name, on the same queue, share their jobs.
         :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
             interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param overlap: if false, a time gets no job while the previous job is waiting, delayed or
+            running.
         :raises ValueError: at once, if the expression or the interval is invalid.
         :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
             or if the client is closed.
         """
-        return Scheduler(self._source, checked_series(name, schedule, value)).run()
+        return Scheduler(self._source, checked_series(name, schedule, value, overlap)).run()
 
     def schedules(self) -> Deferred[Sequence[ScheduleInfo]]:
         """Return a `ScheduleInfo` for each schedule that `repeat` has run on this queue.
@@ -265,6 +275,15 @@ class Queue(NamedQueue, HasTypedJobs):
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return Deferred.fromCoroutine(list_schedules(self._source.kv, self._source.layout))
+
+    def workers(self) -> Deferred[Sequence[WorkerInfo]]:
+        """Return a `WorkerInfo` for each worker command that serves this queue.
+
+        Programs that call `work` or `take` themselves are not listed.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        return Deferred.fromCoroutine(list_workers(self._source.kv, self._source.layout))
 
     def unschedule(self, name: str) -> Deferred[bool]:
         """Remove the schedule with this `name`, and return whether it existed. Its jobs stay.

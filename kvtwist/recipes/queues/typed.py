@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import cached_property, partial
@@ -11,8 +11,11 @@ from typing import Any, Generic, NamedTuple, Protocol, TypedDict, Unpack, overlo
 from kvtwist.api.operations import Condition, Duration, Enqueue, Operation, checked_function
 from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.queues.enqueue import refusing_functions
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
+from kvtwist.recipes.queues.managing.workers import WorkerInfo
+from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
 from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.typed.codecs import Codec, T, ValueType
 from kvtwist.recipes.typed.forms import (
@@ -41,6 +44,7 @@ class WorkOptions(TypedDict, total=False):
     until_empty: bool
     hang_seconds: Duration | None
     job_scope: Callable[[Any], object] | None
+    raise_errors: bool
     stop: StopEvent | None
 
 
@@ -53,9 +57,7 @@ class TakeOptions(TypedDict, total=False):
     cancel: bool
 
 
-class TypedJobInfo(NamedTuple, Generic[T]):
-    """A `JobInfo` whose value is an object."""
-
+class _TypedJobFields(NamedTuple, Generic[T]):
     id: str
     state: JobState
     value: T
@@ -67,6 +69,12 @@ class TypedJobInfo(NamedTuple, Generic[T]):
     started_at: float | None
     failed_at: float | None
     traceback: str | None
+
+
+class TypedJobInfo(_TypedJobFields[T]):
+    """A `JobInfo` whose value is an object."""
+
+    progress: str | None = None
 
 
 class HasTypedJobs:
@@ -141,6 +149,7 @@ class TypedQueue(Generic[F, T, R]):
     def __repr__(self) -> str:
         return f"<TypedQueue of {self._queue!r}>"
 
+    @refusing_functions
     def enqueue(
         self,
         value: T,
@@ -214,6 +223,8 @@ class TypedQueue(Generic[F, T, R]):
             for them.
         :param job_scope: a function from the untyped job to a context manager that surrounds
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
+        :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
+            the worker, and is raised here. This is for tests.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):
@@ -230,7 +241,13 @@ class TypedQueue(Generic[F, T, R]):
 
     @returns_result
     def repeat(
-        self, name: str, schedule: Schedule, value: T, *, stop: StopEvent | None = None
+        self,
+        name: str,
+        schedule: Schedule,
+        value: T,
+        *,
+        overlap: bool = True,
+        stop: StopEvent | None = None,
     ) -> Awaitable[None]:
         """Add a job with `value` for each time of a schedule, until this call is stopped.
 
@@ -241,13 +258,17 @@ class TypedQueue(Generic[F, T, R]):
         :param name: calls with the same name, on the same queue, share their jobs.
         :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
             interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param overlap: if false, a time gets no job while the previous job is waiting, delayed or
+            running.
         :param stop: an event that ends the call when you set it. The Twisted client lacks this.
         :raises ValueError: at once, if the expression or the interval is invalid.
         :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
             or if the client is closed.
         """
         options = {} if stop is None else {"stop": stop}
-        return self._queue.repeat(name, schedule, self._values.encode("", value), **options)
+        return self._queue.repeat(
+            name, schedule, self._values.encode("", value), overlap=overlap, **options
+        )
 
     @returns_context_manager
     def take(self, **options: Unpack[TakeOptions]) -> AbstractContextManager[TypedJob[F, T, R]]:
@@ -302,7 +323,10 @@ class TypedQueue(Generic[F, T, R]):
         :raises InvalidValue: if a stored value does not fit the type.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
-        return self._form.then(partial(self._queue.show, id), self._decode_info)
+        return self._form.then(
+            partial(self._queue.show, id),
+            lambda info: None if info is None else self._decode_info(info),
+        )
 
     @returns_result
     def retry(self, id: str) -> Awaitable[bool]:
@@ -340,11 +364,53 @@ class TypedQueue(Generic[F, T, R]):
         """
         return self._queue.stats()
 
-    def _decode_info(self, info: JobInfo | None) -> TypedJobInfo[T] | None:
-        if info is None:
-            return None
+    @returns_result
+    def list(
+        self, state: JobState | None = None, *, limit: int | None = 100
+    ) -> Awaitable[Sequence[TypedJobInfo[T]]]:
+        """Return the jobs as `show` does, ordered by due time, and then the dead letters.
+
+        :param state: return only the jobs in this state.
+        :param limit: the maximum number of jobs. ``None`` means all.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        call = partial(self._queue.list, state, limit=limit)
+        return self._form.then(call, lambda infos: [*map(self._decode_info, infos)])
+
+    @returns_result
+    def retry_all(self) -> Awaitable[int]:
+        """Restart all dead letters, and return their number.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        return self._queue.retry_all()
+
+    @returns_result
+    def workers(self) -> Awaitable[Sequence[WorkerInfo]]:
+        """Return a `WorkerInfo` for each worker command that serves this queue.
+
+        Programs that call `work` or `take` themselves are not listed.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        return self._queue.workers()
+
+    @returns_result
+    def schedules(self) -> Awaitable[Sequence[ScheduleInfo]]:
+        """Return a `ScheduleInfo` for each schedule that `repeat` has run on this queue.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        return self._queue.schedules()
+
+    def _decode_info(self, info: JobInfo) -> TypedJobInfo[T]:
         value = self._values.decode(info.id, info.value)
-        return TypedJobInfo(**{**info._asdict(), "value": value, "traceback": info.traceback})
+        typed: TypedJobInfo[T] = TypedJobInfo(
+            **{**info._asdict(), "value": value, "traceback": info.traceback}
+        )
+        typed.progress = info.progress
+        return typed
 
     def _decode_result(self, id: str, stored: bytes | None) -> R | None:
         return None if stored is None else self._results.decode(id, stored)
@@ -442,6 +508,32 @@ class TypedJob(HeldLock, Generic[F, T, R]):
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return self._untyped.release(delay_seconds, wait_seconds=wait_seconds)
+
+    @returns_result
+    def fail(
+        self, error: BaseException | str, *, wait_seconds: Duration | None = None
+    ) -> Awaitable[None]:
+        """Make the job a dead letter at once, however many attempts it has left.
+
+        :param error: an exception, which is stored with its traceback, or a text.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        return self._untyped.fail(error, wait_seconds=wait_seconds)
+
+    @returns_result
+    def progress(self, text: str) -> Awaitable[None]:
+        """Report `text`, which `Queue.show` has as ``progress`` while this attempt runs.
+
+        Call it as often as you like: the latest text is stored at most once a second, and cut to
+        1,000 characters. An outage delays the call by up to a second, and is no error.
+
+        :raises LockLost: once the client knows that the job is cancelled, or no longer its own.
+        """
+        return self._untyped.progress(text)
 
     def give_back(self) -> Any:
         """Count this attempt as failed, and run the job again after the queue's backoff.

@@ -11,6 +11,7 @@ import socket
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
+from contextvars import Context
 from io import FileIO
 from secrets import token_hex
 from typing import Any, Final
@@ -67,6 +68,8 @@ _CALLS: Final[dict[str, Callable[..., object]]] = {
     "fire": Attempt.fire,
     "done": Attempt.done,
     "put_back": Attempt.put_back,
+    "fail": Attempt.fail,
+    "progress": Attempt.progress,
     "end": Attempt.end,
     "is_last_failure": Attempt.is_last_failure,
     "is_foreign": lambda attempt, error: attempt.source.kv.links.is_foreign(error),
@@ -189,7 +192,7 @@ class _Child(asyncio.Protocol):
         self.attempt, self._result, claim = attempt, Deferred(), attempt.claim
         job = self.jobs, attempt.place, attempt.note.attempt, attempt.value
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
-        self._transport.write(encode("job", *job, *lease))
+        self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
         return Running(self._result, self.kill)
 
     def kill(self) -> None:
@@ -270,6 +273,8 @@ class _Child(asyncio.Protocol):
         def call() -> object:
             if job != self.jobs or self.attempt is None or not self.is_usable:
                 raise LockLost("the job is lost: its attempt has ended")
+            if self.attempt.span is not None:  # ``done`` may add jobs
+                self.attempt.span.enter()
             return _CALLS[name](self.attempt, *arguments)
 
         def answer(result: Any) -> None:
@@ -279,7 +284,7 @@ class _Child(asyncio.Protocol):
                 raised = None if isinstance(error, CancelledError) else error
                 self._transport.write(encode("answer", number, None if error else result, raised))
 
-        calling: Deferred[Any] = maybeDeferred(call)
+        calling: Deferred[Any] = Context().run(lambda: maybeDeferred(call))
         self._calls[number] = name, calling
         calling.addBoth(answer)
 

@@ -25,6 +25,7 @@ from kvtwist.recipes.queues.model import failures
 from kvtwist.recipes.queues.model.layout import id_of, shown
 from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.model.notes import Note
+from kvtwist.recipes.queues.model.spans import JobTracer
 from kvtwist.recipes.queues.source import Source
 from kvtwist.workers.job_guard import seconds
 from kvtwist.workers.pool.messages import decode, encode
@@ -102,13 +103,20 @@ class WorkerConnection:
                 answer.set_exception(LockLost("the job is lost: its worker no longer answers"))
 
 
+def _described(error: BaseException, event: Event) -> failures.ChildError:
+    texts = failures.error_text(error), failures.traceback_text(error)
+    return failures.ChildError(*texts, event, failures.type_name(error))
+
+
 class RemoteAttempt:
     """Forwards the calls of one job to the worker. It is also the job's claim."""
 
     def __init__(
         self, worker: WorkerConnection, loop: asyncio.AbstractEventLoop, source: Source, job: Any
     ) -> None:
-        self._number, self.place, attempt, self.value, self._fence, self.token, end = job
+        self._number, self.place, attempt, self.value, self._fence, self.token, end, trace = job
+        tracer = source.kv.links.on_call
+        self.span = tracer._remote_span(trace) if trace and isinstance(tracer, JobTracer) else None
         self.source, self.kv, self.claim = source, source.kv, self
         self.id, self.note = shown(id_of(self.place)), Note(attempt)
         self._worker, self._loop = worker, loop
@@ -130,6 +138,11 @@ class RemoteAttempt:
     done = partialmethod(_forward, "done")
     put_back = partialmethod(_forward, "put_back")
     end = partialmethod(_forward, "end")
+    progress = partialmethod(_forward, "progress")
+
+    def fail(self, cause: BaseException | str, limit_seconds: float) -> Deferred[None]:
+        error = cause if isinstance(cause, str) else _described(cause, Event.FAILURE)
+        return self._forward("fail", error, limit_seconds)
 
     def fire(self, event: Event) -> None:
         self._worker.send("call", self._number, 0, "fire", event)
@@ -140,9 +153,7 @@ class RemoteAttempt:
     def described(self, error: BaseException) -> failures.ChildError:
         error = failures.as_failure(error)
         event = failures.event_of(error, partial(self._ask, "is_foreign"))
-        return failures.ChildError(
-            failures.error_text(error), failures.traceback_text(error), event
-        )
+        return _described(error, event)
 
     @property
     def seconds_left(self) -> float:

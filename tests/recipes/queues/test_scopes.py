@@ -2,6 +2,7 @@
 
 import contextlib
 from contextvars import ContextVar
+from unittest.mock import Mock
 
 from kvtwist.recipes.queues.working.scopes import scoped
 from tests.recipes.queues.case import QueueCase
@@ -28,7 +29,7 @@ class ScopeTests(QueueCase):
         self.result(self.jobs.work(lambda job: 1 / 0, job_scope=scope, until_empty=True))
         self.assertIn("ZeroDivisionError", self.result(self.jobs.show(job)).error)
         self.flushLoggedErrors(ZeroDivisionError)
-        self.assertRaises(ZeroDivisionError, scoped(lambda _: 1 / 0, scope, is_async=False), None)
+        self.assertRaises(ZeroDivisionError, scoped(lambda _: 1 / 0, scope, is_async=False), Mock())
 
     def test_a_wrong_scope_is_refused_at_once(self):
         for scope in ("name", lambda job: (yield), lambda: None):
@@ -40,4 +41,4 @@ class ScopeTests(QueueCase):
             yield
 
         self.assertRaises(TypeError, scoped, print, scope, is_async=False)
-        self.assertEqual(self.successResultOf(scoped(str, scope, is_async=True)(7)), "7")
+        self.assertEqual(self.successResultOf(scoped(lambda _: 7, scope, is_async=True)(Mock())), 7)

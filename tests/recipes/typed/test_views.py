@@ -55,6 +55,21 @@ class Suite:
         with self.assertLogs("kvtwist"):
             self.run_with_client(self.jobs)
 
+    def test_jobs_report(self):
+        self.run_with_client(self.reports)
+
+    async def reports(self, kv):
+        jobs, result = kv.queue("q").typed(User), self.result
+        await result(jobs.put(ALICE))
+        async with AsyncExitStack() as stack:
+            job = await self.enter(stack, jobs.take())
+            await result(job.progress("half"))
+            (info,) = await result(jobs.list("running"))
+            self.assertEqual((info.value, info.progress, len(info)), (ALICE, "half", 11))
+            await result(job.fail("no"))
+        self.assertEqual(await result(jobs.retry_all()), 1)
+        self.assertEqual([await result(jobs.workers()), await result(jobs.schedules())], [[], []])
+
     def test_every_write_is_checked(self):
         self.run_with_client(self.writes)
 

@@ -6,19 +6,26 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Put
 from kvtwist.concurrency.waiting import shielded
-from kvtwist.errors import KvtwistError, LockLost
+from kvtwist.errors import ConditionsFailed, KvtwistError, LockLost
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import unheard
 from kvtwist.recipes.queues.claiming.claims import Claim
 from kvtwist.recipes.queues.claiming.isolation import running_jobs
 from kvtwist.recipes.queues.claiming.job_writes import JobWrites, Removal
-from kvtwist.recipes.queues.model.failures import error_text, event_of, is_exit, traceback_text
+from kvtwist.recipes.queues.claiming.progress import PROGRESS_PAUSE_SECONDS, ProgressWriter
+from kvtwist.recipes.queues.model.failures import (
+    error_text,
+    event_of,
+    is_exit,
+    traceback_text,
+    type_name,
+)
 from kvtwist.recipes.queues.model.layout import NOTE, id_of, shown
 from kvtwist.recipes.queues.model.lifecycle import (
     ENDED,
@@ -30,6 +37,7 @@ from kvtwist.recipes.queues.model.lifecycle import (
     step,
 )
 from kvtwist.recipes.queues.model.notes import Note
+from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, begin_span
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.renewal import GIVEN_BACK
 
@@ -44,12 +52,19 @@ class Attempt:
     :ivar note: as the claim stores it.
     :ivar is_dead: whether this attempt has made the job a dead letter.
     :ivar end_handler: is called with the event that ends a handler of ``work``.
+    :ivar error_type: the class of the exception, or the name of the event, that it has failed by.
     """
 
     # These exist from `claimed` on.
     value: bytes
     claim: Claim
     writes: JobWrites
+
+    span: JobSpan | None = None
+    error_type = ""
+    is_put_back = False
+    _progress: ProgressWriter | None = None
+    _has_ended = False
 
     def __init__(self, source: Source, place: bytes, note: Note) -> None:
         self.source = source
@@ -78,12 +93,48 @@ class Attempt:
             running_jobs(self.source.kv).remove(self.source.kv, self)
             if before is not State.CLAIMING:
                 self.claim.stop()
+            if self._progress is not None:
+                self._progress.stop()
         return action
 
     def claimed(self, claim: Claim, value: bytes) -> None:
         self.claim, self.value = claim, value
         self.writes = JobWrites(self.source, self.source.layout, self.place, claim)
         self.fire(Event.CLAIM)
+
+    def begin(self) -> None:
+        """Note that the program gets the job."""
+        self.fire(Event.BEGIN)
+        if isinstance(tracer := self.source.kv.links.on_call, JobTracer):
+            queue, sender = self.source.whole.name, (self.note.traceparent, self.note.tracestate)
+            self.span = begin_span(
+                self.source.kv.links.log,
+                tracer._process_span,
+                queue,
+                self.id,
+                self.note.attempt,
+                sender,
+            )
+
+    def progress(self, text: str) -> Deferred[None]:
+        """An outage is no error, and holds up the program only for a moment."""
+        if self._progress is None:
+            key = self.source.layout.progress(id_of(self.place))
+            self._progress = ProgressWriter(self.claim, key, self._progress_refused)
+            self.writes.has_progress = True
+        report = self._progress.report
+        writing = maybeDeferred(self._check_claim).addCallback(lambda _: report(text))
+        writing = wait_at_most(self.source.kv, PROGRESS_PAUSE_SECONDS, writing)
+        return writing.addCallback(lambda _: self._check_claim())
+
+    def _check_claim(self) -> None:
+        if self.claim.is_gone or self.state in ENDED:
+            raise self.claim.loss()
+
+    def _progress_refused(self, error: ConditionsFailed) -> None:
+        """The fence also fails if the attempt's own last write has come first."""
+        if self.state in (State.RUNNING, State.UNFINISHED):
+            self.claim.overtaken(error)
 
     def listen(self, on_lost: Callable[[], None]) -> None:
         """Call *on_lost* when the claim is lost. That makes the end of its lease a loss."""
@@ -97,8 +148,14 @@ class Attempt:
     def put_back(self, event: Event, delay_seconds: float, limit_seconds: float) -> Deferred[None]:
         """Carry out the program's ``retry`` or ``release``."""
         move = self._move(self.fire(event), "its worker has called retry")
+        self.error_type = "retry" if event is Event.RETRY else ""
         writing = self._write(move._replace(pause_seconds=delay_seconds), limit_seconds)
         return writing.addCallback(lambda _: None)
+
+    def fail(self, cause: BaseException | str, limit_seconds: float) -> Deferred[None]:
+        move = self._move(self.fire(Event.FAIL), cause)
+        self.error_type = _error_type(Event.FAIL, cause)
+        return self._write(move, limit_seconds).addCallback(lambda _: None)
 
     def end(
         self, event: Event, cause: BaseException | str = "", limit_seconds: float = inf
@@ -112,6 +169,11 @@ class Attempt:
             self.fire(Event.GIVE_UP)
             return failure if action is Action.REMOVE or not failure.check(KvtwistError) else None
 
+        if event is not Event.RETURN:
+            self.error_type = self.error_type or _error_type(event, cause)
+        if self.span is not None and not self._has_ended:
+            self._has_ended = True
+            self.span.end(self.source.kv.links.log, self.error_type)
         action = self.fire(event)
         if action is Action.NOTHING:
             return succeed(None)
@@ -172,6 +234,7 @@ class Attempt:
 
     def _write(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:
         def written(results: tuple[Any, ...]) -> tuple[Any, ...]:
+            self.is_put_back = isinstance(write, Move)
             self.is_dead = isinstance(write, Move) and write.is_dead
             self.written(IS_DONE if isinstance(write, Removal) else GIVEN_BACK)
             return results
@@ -183,6 +246,10 @@ class Attempt:
             return failure
 
         return self.writes.send(write, limit_seconds).addCallbacks(written, failed)
+
+
+def _error_type(event: Event, cause: BaseException | str) -> str:
+    return event.name.lower() if isinstance(cause, str) else type_name(cause)
 
 
 def wait_at_most(kv: KV, seconds: float, work: Deferred[None]) -> Deferred[None]:

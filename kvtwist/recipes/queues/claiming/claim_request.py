@@ -75,6 +75,7 @@ class ClaimRequest:
         writes: list[Put | Delete] = [self._put(), *layout.enter(attempt.place, attempt.note)]
         if finished is not None:
             writes += [*layout.remove(finished.place), *layout.cleanup(finished.place)]
+            writes += finished.writes.progress_cleanup()
             when.append(finished.claim.fence)
         try:
             results = await source.kv.batch(*writes, *reads, when=when)

@@ -70,6 +70,7 @@ class Claim(Renewal):
     :param claim: has written the key, as *version*.
     :ivar fence: holds until another worker claims the job.
     :ivar worker: the key's value.
+    :ivar is_gone: whether the cluster has said that the claim is no longer this worker's.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Claim(Renewal):
         super().__init__(kv, what, claim.key, version, claim.ttl_seconds, began)
         self.fence = fence
         self.worker = claim.value
+        self.is_gone = False
         self._holder = holder
         self._claim = claim
         self._keeping: Deferred[None] | None = None
@@ -104,7 +106,7 @@ class Claim(Renewal):
         reason = why_overtaken(error)
         before = self.tell()
         super()._lose(reason)
-        self._holder.fire(Event.CLAIM_GONE)
+        self._has_gone()
         return self._loss(f"{before}. Since then {reason}" if before else reason)
 
     def stop(self, reason: str = GIVEN_BACK) -> None:
@@ -112,12 +114,16 @@ class Claim(Renewal):
         if self._keeping is not None:
             self._keeping.cancel()
 
+    def _has_gone(self) -> None:
+        self.is_gone = True
+        self._holder.fire(Event.CLAIM_GONE)
+
     def _lose(self, reason: str) -> None:
         if self.why_over or self._keeping is not None:
             return
         if self.seconds_left:
             super()._lose(reason)
-            self._holder.fire(Event.CLAIM_GONE)
+            self._has_gone()
             return
         late_seconds = self.kv.seconds() - self._end_seconds
         is_stalled = late_seconds > LATE_PART * self._ttl_seconds
@@ -144,7 +150,7 @@ class Claim(Renewal):
                 await persist(kv, self._write, inf)
                 await kv.links.pause(seconds)
         except ConditionsFailed:
-            self._holder.fire(Event.CLAIM_GONE)
+            self._has_gone()
 
     def _write(self) -> Deferred[Any]:
         return self.kv.batch(self._claim, when=[self.fence])

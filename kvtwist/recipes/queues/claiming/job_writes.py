@@ -61,6 +61,10 @@ class JobWrites:
     place: bytes
     claim: Claim
     unanswered: int = 0
+    has_progress: bool = False
+
+    def progress_cleanup(self) -> list[Delete]:
+        return [Delete(self.layout.progress(id_of(self.place)))] if self.has_progress else []
 
     def send(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:
         """Repeat *write* during an outage, and return the results of its operations.
@@ -118,6 +122,7 @@ class JobWrites:
         else:
             own = [*self.layout.remove(self.place), *([result] if result else [])]
             cleanup = self.layout.cleanup(self.place, keeps_result=result is not None)
+        cleanup += self.progress_cleanup()
         seconds = min(max(WRITE_SECONDS, kv.timeout_seconds), end_seconds - kv.seconds())
         kv = kv.with_timeout(seconds)
         conditions = [self.claim.fence, *when]

@@ -76,7 +76,7 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
             deletes = [*found.layout.remove(place), *found.layout.cleanup(place)]
             when.append(Condition(found.entry.job.key, None))
         with suppress(ConditionsFailed):
-            await kv.batch(*deletes, when=when)
+            await kv.batch(*deletes, Delete(source.layout.progress(stored_id)), when=when)
             return True
     return False
 

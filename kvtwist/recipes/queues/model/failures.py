@@ -28,9 +28,16 @@ TRACEBACK_BYTES_MAX: Final = 4000
 class ChildError(Exception):
     """A handler's exception, as the child process that ran the handler has described it."""
 
-    def __init__(self, text: str, traceback: str, event: Event) -> None:
+    def __init__(self, text: str, traceback: str, event: Event, type_name: str) -> None:
         super().__init__(text)
-        self.traceback, self.event = traceback, event
+        self.traceback, self.event, self.type_name = traceback, event, type_name
+
+
+def type_name(error: BaseException) -> str:
+    """Return the name of the class of *error*, with its module unless it is built in."""
+    if isinstance(error, ChildError):
+        return error.type_name
+    return f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
 
 
 def as_failure(error: BaseException) -> BaseException:

@@ -8,6 +8,8 @@
 ``dead:DUE-ID:...``        the same for a dead letter
 ``due:ID``                 the job's place, unless that follows from its id
 ``result:ID``              the result of a job that is done, with a TTL
+``progress:ID``            `kvtwist.recipes.queues.claiming.progress`
+``worker:NAME``            `kvtwist.recipes.queues.managing.workers`
 ``schedule:NAME``          `kvtwist.recipes.queues.scheduling.plan`
 =========================  ================================================================
 
@@ -67,7 +69,7 @@ class Entry(NamedTuple):
         return self.claim is not None and self.claim.value != b""
 
     def read_note(self) -> Note:
-        """A job that is put without a delay has none."""
+        """A job that is put without a delay or a trace has none."""
         if self.note is not None:
             return read_note(self.note.value)
         is_new = not self.attempts and (self.claim is None or self.is_claimed)
@@ -121,6 +123,12 @@ class Layout(NamedTuple):
 
     def result(self, stored_id: bytes) -> bytes:
         return b"%sresult:%s" % (self.prefix, stored_id)
+
+    def progress(self, stored_id: bytes) -> bytes:
+        return b"%sprogress:%s" % (self.prefix, stored_id)
+
+    def worker(self, name: str) -> bytes:
+        return b"%sworker:%s" % (self.prefix, name.encode())
 
     def schedule(self, name: str) -> bytes:
         return b"%sschedule:%s" % (self.prefix, name.encode())

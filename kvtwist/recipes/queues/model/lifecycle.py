@@ -7,7 +7,7 @@ judges an attempt whose worker has stored nothing. `claiming.attempt` is the she
 
     CLAIMING -> CLAIMED -> RUNNING ----- the program ends -----> CLOSING -> CLOSED
                               |                                   ^    |
-                    done, retry, release                          |    |
+                 done, retry, release, fail                       |    |
                               v                                   |    v
                            WRITING <--> UNFINISHED, OVERTAKEN ----+   LEFT
                               +----------------------------------------^
@@ -36,7 +36,7 @@ class State(Enum):
     CLAIMING = auto()  # the claim is being written
     CLAIMED = auto()  # the program has not got the job yet
     RUNNING = auto()
-    WRITING = auto()  # the program's done, retry or release is in flight
+    WRITING = auto()  # the program's done, retry, release or fail is in flight
     UNFINISHED = auto()  # such a call has raised, or was not awaited
     OVERTAKEN = auto()  # such a call has found the job claimed again, or cancelled
     CLOSING = auto()  # the program has ended, and the last write is in flight
@@ -50,10 +50,11 @@ class Event(Enum):
     CLAIM = auto()  # the claim is stored
     BEGIN = auto()  # the program gets the job
 
-    CALL = auto()  # one of the next three is called, but not yet checked or awaited
+    CALL = auto()  # one of the next four is called, but not yet checked or awaited
     DONE = auto()
     RETRY = auto()
     RELEASE = auto()
+    FAIL = auto()
 
     RETURN = auto()  # the program ends without an exception,
     FAILURE = auto()  # with an exception, by its time limit, or by give_back,
@@ -78,6 +79,7 @@ class Action(Enum):
     NOTHING = auto()
     REMOVE = auto()
     COUNT = auto()  # put the job back, and count the attempt
+    BURY = auto()  # count the attempt, and make the job a dead letter at once
     RECORD = auto()  # put it back, and record an interruption
     COUNT_AS_CRASH = auto()  # put it back, and count the attempt if it ran alone or is strict
     RELEASE = auto()  # put it back as if the attempt had not begun
@@ -105,6 +107,7 @@ def _calls(then: State) -> _Row:
         Event.DONE: (then, Action.REMOVE),
         Event.RETRY: (then, Action.COUNT),
         Event.RELEASE: (then, Action.RELEASE),
+        Event.FAIL: (then, Action.BURY),
         Event.WRITTEN: (State.LEFT, Action.NOTHING),
     }
 
@@ -158,7 +161,9 @@ TRANSITIONS: Final[dict[State, _Row]] = {
         Event.TIME_LIMIT: (State.CLOSED, Action.END_HANDLER),
     },
     State.LEFT: {
-        **dict.fromkeys((Event.DONE, Event.RETRY, Event.RELEASE), (State.LEFT, Action.REJECT)),
+        **dict.fromkeys(
+            (Event.DONE, Event.RETRY, Event.RELEASE, Event.FAIL), (State.LEFT, Action.REJECT)
+        ),
         Event.TIME_LIMIT: (State.LEFT, Action.END_HANDLER),
     },
 }
@@ -190,7 +195,7 @@ def next_move(action: Action, note: Note, policy: Policy, error: str, now_second
     if action is not Action.RELEASE and not (action is Action.RECORD and note.buried_after):
         note = note.with_error(error, now_seconds)
     match action:
-        case Action.COUNT:
+        case Action.COUNT | Action.BURY:
             note = note.ended()._replace(counted=note.counted + 1, lost=0)
             seconds = policy.failure_pause_seconds(note)
         case Action.RECORD:
@@ -203,7 +208,8 @@ def next_move(action: Action, note: Note, policy: Policy, error: str, now_second
         case _:
             assert action is Action.RELEASE
             note, seconds = note.released(), 0.0
-    return Move(note, seconds, policy.is_spent(note))
+    is_buried = action is Action.BURY and not note.buried_after  # or it is a dead letter already
+    return Move(note, seconds, is_buried or policy.is_spent(note))
 
 
 def after_crash(note: Note, attempts: int, policy: Policy, now_seconds: float) -> Note:

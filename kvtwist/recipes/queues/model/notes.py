@@ -22,6 +22,7 @@ class Note(NamedTuple):
     :ivar traceback: of `error`. Only dead letters have one, because workers scan the other notes.
     :ivar due_at: the due time, if the program has named it. It is kept even if a clock was wrong.
     :ivar delay_seconds: of the latest delay. It tells when a due time was computed.
+    :ivar traceparent: with `tracestate`, the W3C context of the span that has put the job.
     """
 
     attempt: int = 0
@@ -39,6 +40,8 @@ class Note(NamedTuple):
     traceback: str = ""
     delay_seconds: float = 0.0
     due_at: float = 0.0
+    traceparent: str = ""
+    tracestate: str = ""
 
     def encoded(self) -> bytes:
         fields = {name: value for name, value in zip(self._fields, self, strict=True) if value}

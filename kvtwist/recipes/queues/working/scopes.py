@@ -18,9 +18,17 @@ _Function = Callable[[Any], Any]
 
 
 def scoped(handle: _Function, scope: _Function | None, *, is_async: bool) -> _Function:
-    """Return a handler that calls *handle* within ``scope(job)``."""
-    if scope is None:
-        return handle
+    """Return a handler that calls *handle* within ``scope(job)``, in the attempt's span."""
+    return partial(_call_in_span, handle if scope is None else _within(scope, handle, is_async))
+
+
+def _call_in_span(handle: _Function, job: Any) -> object:
+    if (span := job._attempt.span) is not None:
+        span.enter()  # the context variables are the job's own
+    return handle(job)
+
+
+def _within(scope: _Function, handle: _Function, is_async: bool) -> _Function:
     if isgeneratorfunction(scope) or isasyncgenfunction(scope):  # it would fail every job
         raise TypeError("the job scope is a generator: decorate it with contextlib.contextmanager")
     checked_function("job_scope", scope)

@@ -90,7 +90,7 @@ class Taking(Acquisition[Job]):
             lambda: next_job(source, self._ttl_seconds, end_seconds, is_patient),
             end_seconds,
         )
-        attempt.fire(Event.BEGIN)
+        attempt.begin()
         if self._on_lost is not unheard:
             attempt.listen(self._on_lost)
         return Job(attempt)

@@ -28,6 +28,7 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import ChildError
 from kvtwist.recipes.queues.model.lifecycle import Event, State
 from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.working.activity import Activity
 from kvtwist.recipes.queues.working.handlers import WORKER_STOPS, Ending, Start, supervise
 from kvtwist.recipes.queues.working.pools import LocalPool, Pool, Slot
 from kvtwist.recipes.queues.working.taking import next_job, next_job_after
@@ -51,6 +52,7 @@ class Options:
     hang_seconds: float | None = None
     logs_jobs: bool = False
     """Whether the jobs that do not fail are logged too."""
+    raises_errors: bool = False
 
 
 def checked_options(
@@ -61,6 +63,7 @@ def checked_options(
     grace_seconds: Duration,
     until_empty: bool,
     hang_seconds: Duration | None = None,
+    raise_errors: bool = False,
 ) -> Options:
     if not callable(handle):
         raise TypeError(f"handle must be callable, not {type(handle).__name__}")
@@ -77,6 +80,7 @@ def checked_options(
         max(0.0, checked_seconds("grace_seconds", grace_seconds)),
         until_empty,
         hang,
+        raises_errors=raise_errors,
     )
 
 
@@ -108,15 +112,18 @@ class Worker:
         self._kv = source.kv
         self._options = options
         self._pool = pool
+        self.activity = Activity()
+        self._error: BaseException | None = None
+        """The handler's exception that ``raise_errors`` passes on."""
         self._report = source.kv.links.log.report
         self._phase = Phase.WORKING
         self._waits: dict[Deferred[Any], Phase] = {}
         """What the slots wait for, each with the phase that cancels it."""
         self._grace_timer: Any = None
         self._is_cut_off = False
-        # For ``until_empty``: the slots that sleep, look and have a job, and all jobs so far.
+        # For ``until_empty``: the slots that sleep and that look, and all jobs so far.
         self._sleeping: Waiters[None] = Waiters()
-        self._seeking = self._handling = self._started = 0
+        self._seeking = self._started = 0
 
     @property
     def _is_stopping(self) -> bool:
@@ -174,6 +181,8 @@ class Worker:
         for is_well, result in ended[0]:
             if not is_well:
                 result.raiseException()
+        if self._error is not None:
+            raise self._error
 
     async def _serve(self, slot: Slot) -> None:
         try:
@@ -203,7 +212,7 @@ class Worker:
             return attempt
         may_be_empty = self._options.concurrency == 1  # several slots first share their scans
         while True:
-            is_last = may_be_empty and not self._seeking and not self._handling
+            is_last = may_be_empty and not self._seeking and not self.activity.running
             started, self._seeking = self._started, self._seeking + 1
             try:
                 attempt = await self._next_job(0.0 if is_last else PATIENT_SECONDS)
@@ -256,31 +265,34 @@ class Worker:
         if self._is_stopping or not slot.is_ready:  # its process may have died meanwhile
             await self._interrupted(attempt, Ending(Event.STOP))
             return None
-        self._handling += 1
+        began_seconds = self.activity.running[attempt] = self._kv.seconds()
         self._started += 1
         self._sleeping.wake(None)
         try:
-            began_seconds = self._kv.seconds()
             ending, runs_on = await self._run(attempt, slot)
+            seconds = self._kv.seconds() - began_seconds
+            self.activity.count(attempt, ending.event, seconds)
             if attempt.is_dead:
                 self._report(_subject(attempt), "has become a dead letter by its handler's call")
             if ending.event is Event.RETURN:
                 if self._options.logs_jobs:
-                    seconds = self._kv.seconds() - began_seconds
                     self._kv.links.log.info(_subject(attempt), f"has ended after {seconds:.3f} s")
                 return await self._finish(attempt, slot)
-            self._log(attempt, ending, runs_on)
+            if self._error is not None:
+                self._enter(Phase.GRACE)
+            if ending.cause is not self._error:
+                self._log(attempt, ending, runs_on)
             if ending.event in (Event.STOP, Event.LOSS):
                 await self._interrupted(attempt, ending)
             else:
                 await self._until(Phase.INTERRUPTING, attempt.end(*ending))
         finally:
-            self._handling -= 1
+            del self.activity.running[attempt]
         return None
 
     async def _run(self, attempt: Attempt, slot: Slot) -> tuple[Ending, bool]:
         """Return how the attempt ends, and whether its handler's thread runs on."""
-        attempt.fire(Event.BEGIN)
+        attempt.begin()
         attempt.is_worker_stopping = lambda: self._phase >= Phase.GRACE
         limit_at_seconds = self._kv.seconds() + self._options.timeout_seconds
         try:
@@ -290,6 +302,12 @@ class Worker:
             raise
         ended, returned = supervise(attempt, running, self._options.timeout_seconds)
         ending = await self._until(Phase.INTERRUPTING, ended)
+        if (
+            self._options.raises_errors
+            and self._error is None
+            and isinstance(ending.cause, BaseException)
+        ):
+            self._error = ending.cause
         if not returned.called:
             running.interrupt()
             await slot.abandon(returned, limit_at_seconds)
