@@ -21,6 +21,7 @@ from kvtwist.cli.files import commands as file_commands
 from kvtwist.cli.group import Invocation, cli
 from kvtwist.cli.queues import commands as queue_commands
 from kvtwist.cli.queues import work
+from kvtwist.cli.queues.dashboard import command as queue_dashboard
 from kvtwist.cli.usage import report_usage
 
 __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]
@@ -35,6 +36,7 @@ COMMANDS = (
     register,
     queue_commands,
     work,
+    queue_dashboard,
     cluster_commands,
     member_commands,
     file_commands,

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -484,6 +486,82 @@ class LivePageTests(PageTests):
         self.assertEqual(await self.act.requests.get(), {"do": "kill", "node": "node-2"})
 
 
+class QueueDashboardTests(BrowserTests):
+    """``kvcli queue dashboard``, with a real node."""
+
+    async def setUp(self):
+        self.processes = Processes(nodes=1)
+        self.addCleanup(self.processes.close)
+        await super().setUp()
+        self.processes.found()
+        self.client = Client(reactor, self.processes.peers)
+        self.addCleanup(self.client.close)
+        (self.port,) = free_ports(1)
+        words = (f"--peers={self.processes.peers}", "queue", "dashboard", f"--port={self.port}")
+        self.server = self.processes.run((*KVCLI, *words, "--count-max=55"), "dashboard")
+        await self.browser.open(self.server.wait_for("http://localhost.*").split()[-1])
+        await self.sees("#sentence", "There are no queues.")
+
+    async def test_find_retry_and_cancel(self):
+        """The page refreshes itself, fits a phone, and keeps texts as text."""
+        jobs, job_id = self.client.queue(HOSTILE[:44], attempts_max=1), f"\0{HOSTILE}"
+        await jobs.put(HOSTILE, id=job_id)
+        with contextlib.suppress(ValueError):
+            async with jobs.take():
+                raise ValueError(HOSTILE)
+        await jobs.put(b"\xff" * 2000, delay_seconds=10**12)
+        mail = self.client.queue("mail")
+        for number in range(60):
+            await mail.put(f"order {number}")
+        await self.client.queue("sms").put("hello")
+        await (await self.client.queue("sms").take().take()).retry()
+        await self.sees("#queues", "1 job retrying, after up to 1 failure")
+        await self.sees("#queues tbody tr", "mailNo worker listed")
+        await self.sees("#queues tbody tr", "55+")
+        await self.click("#queues .unserved")
+        await self.sees("#jobs-note", "The first 50 waiting jobs")
+        async with mail.take() as job:
+            await job.progress(HOSTILE)
+            await self.click("#states :nth-child(4)")
+            await self.sees("#jobs .progress", HOSTILE)
+            self.assertIn(str(os.getpid()), await self.text("#jobs [data-title=worker]"))
+            self.assertEqual(await self.text("#jobs .error"), "")
+
+        await self.browser.evaluate("byId('filter').value = 'SCRIPT'; byId('filter').oninput()")
+        await self.click("#queues th button")
+        await self.sees("#jobs", f"ValueError: {HOSTILE}")
+        await self.sees("#jobs .traceback", "in test_find_retry_and_cancel")
+        self.assertEqual(await self.browser.evaluate("document.images.length"), 0)
+        await self.browser.look_like(360, 800)
+        self.assertLess(await self.browser.evaluate("byId('jobs').parentNode.scrollWidth"), 360)
+        await self.browser.evaluate("window.confirm = () => false")
+        await self.click("#jobs .dead .cancel")
+        await self.click("#jobs .dead .retry")
+        await self.sees("#outcome", "Retried")
+        self.assertEqual((await jobs.show(job_id)).state, "waiting")
+        await self.sees("#jobs", "waiting")
+        await self.browser.evaluate("window.confirm = () => true")
+        await self.click("#jobs .waiting .cancel")
+        await self.sees("#outcome", "Cancelled")
+        self.assertIsNone(await jobs.show(job_id))
+
+    async def test_trouble_replaces_the_data(self):
+        await self.client.queue("mail").put("hello")
+        await self.sees("#jobs", "hello")
+        for headers, status in (({}, 200), ({"Host": "other.example"}, 403)):
+            with contextlib.closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as http:
+                http.request("GET", "/", headers=headers)
+                self.assertEqual(http.getresponse().status, status)
+        await self.browser.evaluate("window.secret = location.hash; location.hash = 'wrong'")
+        await self.sees("#more", "open the address")
+        self.assertEqual(await self.text("#queues") + await self.text("#jobs"), "")
+        await self.browser.evaluate("location.hash = window.secret")
+        await self.sees("#jobs", "hello")
+        self.server.signal(signal.SIGINT)
+        await self.sees("#more", "The server does not answer.")
+        self.assertEqual(await self.text("#queues") + await self.text("#jobs"), "")
+
+
 class LocalClusterTests(BrowserTests):
     """The page of ``kvcli local``, with real nodes."""
 
@@ -556,37 +634,18 @@ class LocalClusterTests(BrowserTests):
         self.assertEqual(await self.text("#keys"), "")
 
     async def test_queues(self) -> None:
-        """Jobs are shown as jobs, also on a phone. Their texts stay text, and out of recordings."""
+        """A button leads to the queue dashboard. Jobs stay out of the keys and of recordings."""
         client = Client(reactor, self.peers)
         self.addCleanup(client.close)
-        await self.sees("#queues-note", "0 queues")
-        for number in range(21):
-            await client.with_prefix("app:").queue("mail").put(f"order {number}")
-        jobs = client.queue(HOSTILE[:44], attempts_max=1)
-        await jobs.put(HOSTILE, id=HOSTILE)
-        with contextlib.suppress(ValueError):
-            async with jobs.take():
-                raise ValueError(HOSTILE)
-        await jobs.put(b"\xff" * 2000, delay_seconds=10**12)
-        await (await client.with_prefix("app:").queue("mail").take().take()).retry()
-        await self.click("#queues-refresh")
-        await self.sees("#queues tr:last-child [data-title=retrying]", "1, after up to 1 failure")
-        await self.sees("#jobs-note", f"2 jobs of {HOSTILE[:44]}")
-        await self.sees("#queues", "app:mail prefix app:21000")
-        await self.sees("#jobs", f"{HOSTILE}dead1")
-        await self.sees("#jobs tr:last-child .data:nth-child(5)", f"ValueError: {HOSTILE}")
-        self.assertEqual(await self.browser.evaluate("document.images.length"), 0)
-        await self.browser.look_like(360, 800)
-        self.assertLess(await self.browser.evaluate("byId('jobs').parentNode.scrollWidth"), 360)
-        self.assertNotIn("alert(1)", await self.saved())
-        await self.click("#queues tr:last-child [data-title=waiting] button")
-        await self.sees("#jobs-note", "The first 20 waiting jobs of app:mail")
+        await client.with_prefix("app:").queue("mail").put(HOSTILE)
         await self.click("#keys-form button")
         await self.sees("#keys-note", "0 keys")
-        await self.browser.evaluate("location.hash = 'wrong'")
-        await self.click("#queues-refresh")
-        await self.sees("#queues-trouble", "open the address")
-        self.assertEqual(await self.text("#queues") + await self.text("#jobs"), "")
+        self.assertNotIn("alert(1)", await self.saved())
+        await self.browser.evaluate("window.open = to => window.to = new URL(to, location).href")
+        await self.click("#open-queues:not([hidden])")
+        await self.browser.open(await self.browser.evaluate("window.to"))
+        await self.sees("#queues", "app:mail prefix app:")
+        await self.sees("#jobs", HOSTILE)
 
     async def test_add_a_node(self) -> None:
         """A node that is added on the page becomes a member."""

@@ -1,35 +1,33 @@
 """The page of ``kvcli local``. It can kill, freeze, start and add nodes, and list keys and jobs.
 
 ``kvcli`` serves it, and no node does. So it survives every node that is killed.
-
-Any program on this machine could send what a button sends. So the address of the page ends with a
-secret, and each button sends it, also those of the key browser.
 """
 
 from __future__ import annotations
 
-import json
 import os
-import secrets
 import sys
 import threading
 import time
 import webbrowser
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from math import inf
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.web import http
 from twisted.web.resource import Resource
 
-from kvtwist.cli.local.jobs import all_queues, first_jobs
 from kvtwist.cli.local.keys import page_of_keys
+from kvtwist.cli.queues.dashboard.command import COUNT_MAX
+from kvtwist.cli.queues.dashboard.rows import counts_row, parse_queue_address
+from kvtwist.cli.queues.dashboard.server import QueueDashboard, first_jobs
+from kvtwist.cli.queues.names import queue_of
 from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address, parse_addresses
-from kvtwist.errors import ConfigurationError, KvtwistError, OutcomeUnknown, Unavailable
+from kvtwist.errors import ConfigurationError
 from kvtwist.web.page import page
-from kvtwist.web.server import GetResource, HttpPort, Reply, WebRequest, as_json, html, reply_later
+from kvtwist.web.posts import PostResource, json_answer, new_secret, refusal
+from kvtwist.web.server import GetResource, HttpPort, Reply, html
 from kvtwist.web.source import ClusterSource
 from kvtwist.web.watcher import Watcher
 
@@ -60,7 +58,7 @@ class LocalPage:
         source = ClusterSource(reactor, self._client.ask, lambda: addresses, states)
         facts = {"title": "A cluster on this machine", "can": [*acts, "browse"]}
         self._watcher = Watcher(reactor, source, time.time, facts)
-        secret = secrets.token_urlsafe(16)
+        secret = new_secret()
         self.url = f"http://localhost:{port}/#{secret}"
         live = html(page())
         paths = {
@@ -70,6 +68,7 @@ class LocalPage:
             "/keys": keys_resource(secret, self._client),
             "/queues": queues_resource(secret, self._client),
             "/jobs": jobs_resource(secret, self._client),
+            **QueueDashboard(self._client, b"", COUNT_MAX).paths(secret, "/queue-dashboard"),
         }
         here = Address(LOOPBACK, port)
         self._port = HttpPort(reactor, here, {}, paths, self._watcher.stop)
@@ -97,10 +96,10 @@ def act_resource(secret: str, act: Callable[[str, str], None]) -> Resource:
         try:
             act(what, name)
         except ConfigurationError as error:
-            return _refusal(http.CONFLICT, str(error))
+            return refusal(http.CONFLICT, str(error))
         return Reply("", status=http.NO_CONTENT)
 
-    return _Post(secret, ("do", "node"), answer)
+    return PostResource(secret, ("do", "node"), answer)
 
 
 def keys_resource(secret: str, client: Client) -> Resource:
@@ -110,73 +109,33 @@ def keys_resource(secret: str, client: Client) -> Resource:
         return page_of_keys(client, prefix.encode(), bytes.fromhex(start))
 
     advice = 'send a UTF-8 "prefix", and its "next" as "start"'
-    return _Post(secret, ("prefix", "start"), _listing("keys", read, advice))
+    return PostResource(secret, ("prefix", "start"), _listing("keys", read, advice))
 
 
 def queues_resource(secret: str, client: Client) -> Resource:
-    """``POST /queues``: all queues, with their counts."""
-    return _Post(secret, (), _listing("queues", partial(all_queues, client)))
+    """``POST /queues``: all queues, with exact counts. It is a released route, for programs."""
+
+    async def read() -> dict[str, Any]:
+        return {"queues": [*map(counts_row, await client._queue_stats(b"", False, inf))]}
+
+    return PostResource(secret, (), _listing("queues", read))
 
 
 def jobs_resource(secret: str, client: Client) -> Resource:
-    """``POST /jobs``: the first jobs of a queue."""
+    """``POST /jobs``: the first jobs of a queue. It is a released route, for programs."""
+
+    def read(address: str, state: str) -> Awaitable[dict[str, Any]]:
+        return first_jobs(queue_of(client, *parse_queue_address(address)), state, limit=20)
+
     advice = 'send the "address" of a queue, and a "state" or ""'
-    return _Post(
-        secret, ("address", "state"), _listing("jobs", partial(first_jobs, client), advice)
-    )
+    return PostResource(secret, ("address", "state"), _listing("jobs", read, advice))
 
 
 def _listing(
     what: str, read: Callable[..., Awaitable[dict[str, Any]]], advice: str = ""
 ) -> Callable[..., Awaitable[Reply]]:
-    """:param advice: for arguments that *read* refuses."""
-
-    async def answer(*arguments: str) -> Reply:
-        try:
-            return as_json(await read(*arguments))
-        except (Unavailable, OutcomeUnknown) as error:
-            why = "A listing needs a majority of the replicas of each partition."
-            return _refusal(http.SERVICE_UNAVAILABLE, f"{why} The {what} cannot be listed: {error}")
-        except KvtwistError as error:
-            return _refusal(http.BAD_REQUEST, str(error))
-        except ValueError:
-            return _refusal(http.BAD_REQUEST, advice)
-
-    return answer
-
-
-class _Post(Resource):
-    """Takes the secret, and a JSON object whose *fields* are the arguments of *answer*."""
-
-    isLeaf = True
-
-    def __init__(
-        self, secret: str, fields: Sequence[str], answer: Callable[..., Awaitable[Reply]]
-    ) -> None:
-        super().__init__()
-        self._secret = secret.encode()
-        self._fields = fields
-        self._answer = answer
-
-    def render_POST(self, request: WebRequest) -> int:
-        """Do it. Otherwise answer with the reason."""
-        return reply_later(request, Deferred.fromCoroutine(self._reply(request)))
-
-    async def _reply(self, request: WebRequest) -> Reply:
-        given = request.requestHeaders.getRawHeaders(b"X-Kvtwist-Secret") or [b""]
-        if not secrets.compare_digest(given[0], self._secret):
-            return _refusal(http.FORBIDDEN, "open the address that kvcli local has printed")
-        try:
-            asked = json.loads(request.content.read())
-            arguments = [str(asked[name]) for name in self._fields]
-        except (ValueError, KeyError, TypeError, RecursionError):
-            fields = ", ".join(f'"{name}": ...' for name in self._fields)
-            return _refusal(http.BAD_REQUEST, f"send {{{fields}}}")
-        return await self._answer(*arguments)
-
-
-def _refusal(status: int, why: str) -> Reply:
-    return Reply(f"{why}\n", status=status)
+    why = "A listing needs a majority of the replicas of each partition."
+    return json_answer(read, f"{why} The {what} cannot be listed: ", advice)
 
 
 def open_browser(url: str) -> None:

@@ -5,9 +5,7 @@ It is here and not in `kvtwist.web`, so that no node can serve it.
 
 from __future__ import annotations
 
-import codecs
 import json
-import re
 from contextlib import suppress
 from typing import Any, Final
 
@@ -20,10 +18,9 @@ from kvtwist.core.state.scan import after_prefix
 from kvtwist.http.consul.layout import Layout, entry_of
 from kvtwist.http.consul.settings import Settings
 from kvtwist.recipes.queues.model.layout import MARK, prefix_of
+from kvtwist.web.posts import shown
 
 KEYS_MAX: Final = 20
-SHOWN_BYTES_MAX: Final = 1024
-"""Of each value."""
 READ_BYTES_MAX: Final = 8 << 20
 """Nodes send only whole values. So a page ends early when its values have so many bytes."""
 
@@ -97,17 +94,3 @@ async def _session(client: Client, key: bytes, record: Record) -> str | None:
                 if name and (session := await client.get(layout.session(name))):
                     return f"session {name} {json.loads(session.value)['Name']:.100}".rstrip()
     return None
-
-
-def shown(data: bytes, bytes_max: int = SHOWN_BYTES_MAX) -> dict[str, Any]:
-    """The start of *data*: as it is if that is text, otherwise with Python's escapes."""
-    start, is_cut = data[:bytes_max], len(data) > bytes_max
-    try:
-        # A cut in the middle of a character does not make a text binary.
-        text = codecs.getincrementaldecoder("utf-8")().decode(start, final=not is_cut)
-        is_binary = re.search(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]", text) is not None
-    except UnicodeDecodeError:
-        is_binary = True
-    if is_binary:
-        text = repr(start)[2:-1]
-    return {"text": text, "bytes": len(data), "is_binary": is_binary, "is_cut": is_cut}

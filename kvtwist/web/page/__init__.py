@@ -24,13 +24,18 @@ def page(recording: Sequence[Mapping[str, Any]] = ()) -> bytes:
     """Return the page, with the messages of *recording* inside. Without messages it is live."""
     # A browser ends a script at the first "</script>", also inside a text.
     data = json.dumps(recording, separators=(",", ":")).replace("<", r"\u003c")
-    return _joined().replace(_NO_RECORDING, f'id="recording">{data}<').encode()
+    return _joined("page.html").replace(_NO_RECORDING, f'id="recording">{data}<').encode()
+
+
+def queue_page() -> bytes:
+    """Return the queue dashboard, which polls its server and has no recordings."""
+    return _joined("queues.html").encode()
 
 
 @functools.cache
-def _joined() -> str:
-    """All files as one."""
-    html = _read("page.html")
+def _joined(name: str) -> str:
+    """Return an HTML file with its styles and scripts inside."""
+    html = _read(name)
     html = _STYLE.sub(lambda found: f"<style>\n{_read(found[1])}</style>", html)
     return _SCRIPT.sub(lambda found: f"<script>\n{_read(found[1])}", html)
 

@@ -3,8 +3,6 @@
 /* The key browser of `kvcli local`. It reads only when it is asked to: its reads count in the charts.
    What it reads is no part of the timeline, so no recording has it. */
 
-const LINE_LETTERS_MAX = 48;
-
 class KeyBrowser {
   /* `post` sends a request to the server. */
   constructor(post) {
@@ -42,13 +40,6 @@ class KeyBrowser {
   }
 }
 
-function drawTable(id, titles, lines) {
-  draw(byId(id), lines.length > 0 && [
-    element("thead", element("tr", titles.map(title => element("th", { scope: "col" }, title)))),
-    element("tbody", lines),
-  ]);
-}
-
 function lineOfKey({ key, value, version, ttl_seconds, holder }) {
   return element("tr", { key: `${key.is_binary} ${key.text}` },
     element("th", { scope: "row", class: "data" }, folded(key)),
@@ -57,14 +48,4 @@ function lineOfKey({ key, value, version, ttl_seconds, holder }) {
     element("td", { "data-title": "held by", class: "holder" }, holder),
     element("td", byteCount(value.bytes)),
     element("td", { "data-title": "version" }, version));
-}
-
-/* A key or a value. A long one unfolds. */
-function folded({ text, bytes, is_binary, is_cut }) {
-  const kind = (is_binary || !bytes) && element("small", is_binary ? "binary " : "empty");
-  if (text.length <= LINE_LETTERS_MAX && !text.includes("\n")) return [kind, element("code", text)];
-  return element("details",
-    element("summary", kind, element("code", shortened(text, LINE_LETTERS_MAX))),
-    element("code", text),
-    is_cut && element("small", " … kvcli prints all of it."));
 }

@@ -17,7 +17,6 @@ const isLive = !recording.length;
 let timeline = new Timeline();
 let ring = null;
 const keyBrowser = new KeyBrowser(post);
-const queueBrowser = new QueueBrowser(post);
 
 /* What is shown. */
 let time = 0;
@@ -156,7 +155,9 @@ function show() {
   document.title = state.title ? `${state.title} · kvtwist` : "kvtwist";
   drawNodes(state, can, act);
   byId("add-node").hidden = !can.includes("add");
-  for (const each of [keyBrowser, queueBrowser]) each.show(isLive && state.can?.includes("browse"));
+  const canBrowse = isLive && state.can?.includes("browse");
+  keyBrowser.show(canBrowse);
+  byId("open-queues").hidden = !canBrowse;
   drawCaption(state, chosen);
   drawSteps(way, state);
   byId("caption").hidden = way !== null && chosen === null;
@@ -234,18 +235,6 @@ function beginStream(first) {
   if (first.t < last || clockJump > 5) timeline = new Timeline();
   else if (last > 0) timeline.gaps.push([last, first.t]);
   for (const [id, item] of timeline.items) if (item.level !== "act") timeline.items.delete(id);
-}
-
-/* Gives the `answer`, or the `trouble` as a text. The secret is in the address that `kvcli local` has printed. */
-async function post(path, fields, signal) {
-  const headers = { "Content-Type": "application/json", "X-Kvtwist-Secret": location.hash.slice(1) };
-  try {
-    const reply = await fetch(path, { method: "POST", headers, body: JSON.stringify(fields), signal });
-    const text = await reply.text();
-    return reply.ok ? { answer: text && JSON.parse(text) } : { trouble: text || reply.statusText };
-  } catch {
-    return { trouble: "The server does not answer." };
-  }
 }
 
 async function act(what, node) {
@@ -329,11 +318,7 @@ function choose(event) {
 for (const id of ["ring", "partitions"]) byId(id).onpointerover = byId(id).onpointerleave = choose;
 
 /* The browser's setting decides about light and dark, until the button is pressed. */
-byId("theme").onclick = () => {
-  const root = document.documentElement;
-  const now = root.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
-  root.dataset.theme = now === "dark" ? "light" : "dark";
-};
+byId("open-queues").onclick = () => window.open(`queue-dashboard${location.hash}`, "_blank", "noopener");
 
 /* -- Begin ----------------------------------------------------------------------------------------------- */
 

@@ -2,8 +2,6 @@
 
 /* Draws everything beside the ring. Each function gets what it shows, and draws one panel. */
 
-const byId = id => document.getElementById(id);
-
 /* The tables have no prototype. Otherwise a state named "constructor" would be found in them. */
 
 const NODE_STATES = {
@@ -94,51 +92,6 @@ const REASONS = {
 const ABOUT_VOTES =
   "Elections are numbered: the number is the term. Each copy of a partition has one vote in a term, so a " +
   "term never has two leaders.";
-
-const ICONS = {
-  __proto__: null,
-  good: ["M9 1a8 8 0 1 0 0 16A8 8 0 1 0 9 1", "m5.5 9.3 2.4 2.4 4.6-5"],
-  warn: ["M9 1.5 17.3 16H.7z", "M9 6.5v4.2M9 13.2v.1"],
-  bad: ["M5.5 1h7L17 5.5v7L12.5 17h-7L1 12.5v-7z", "m6 6 6 6m0-6-6 6"],
-  info: ["M9 3a6 6 0 1 0 0 12A6 6 0 1 0 9 3", ""],
-  act: ["M4 2.5 14.5 9 9.7 10.2 12 15l-2 1-2.3-4.8L4 14z", ""],
-};
-
-function icon(level) {
-  const [shape, sign] = ICONS[level] ?? ICONS.info;
-  return element("svg", { class: `icon ${level}`, viewBox: "0 0 18 18", "aria-hidden": "true" },
-    element("path", { class: "shape", d: shape }), element("path", { class: "sign", d: sign }));
-}
-
-/* -- Words ----------------------------------------------------------------------------------------------- */
-
-const withCommas = number => Math.round(number).toLocaleString("en");
-const counted = (number, one, many = `${one}s`) => `${withCommas(number)} ${number === 1 ? one : many}`;
-const copyCount = number => counted(number, "replica", "replicas");
-const capitalized = text => text[0].toUpperCase() + text.slice(1);
-
-function listed(names) {
-  return names.length < 2 ? names.join("") : `${names.slice(0, -1).join(", ")} and ${names.at(-1)}`;
-}
-
-function duration(ms) {
-  if (ms === undefined || ms === null) return "–";
-  if (ms < 10) return `${ms.toFixed(1)} ms`;
-  return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
-}
-
-/* In its two largest units: "3 h 5 min". */
-function period(seconds) {
-  const parts = [[seconds / 86400, "d"], [(seconds / 3600) % 24, "h"], [(seconds / 60) % 60, "min"], [seconds % 60, "s"]];
-  const first = parts.findIndex(([number]) => number >= 1);
-  const shown = parts.slice(first, first + 2).filter(([number]) => number >= 1);
-  return shown.map(([number, unit]) => `${Math.floor(number)} ${unit}`).join(" ") || "0 s";
-}
-
-function byteCount(bytes) {
-  const power = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10)), number = bytes / 1024 ** power;
-  return `${number.toFixed(power && number < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
-}
 
 /* For people who hear the page, and do not see it. */
 const spoken = text => element("span", { class: "visually-hidden" }, text);

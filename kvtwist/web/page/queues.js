@@ -1,74 +1,151 @@
 "use strict";
 
-/* The queues of `kvcli local`, and the first jobs of one. Like the key browser, it reads only when it is asked to. */
+/* The queue dashboard. It polls while it is visible, and the server's cache limits the load on the cluster. */
 
-const JOB_STATES = ["waiting", "delayed", "running", "dead"];
+const POLL_MS = 2000;
+const STALE_MS = 8000;
+const REQUEST_MS_MAX = 60000;
+const LINES_MAX = 200;
 
-class QueueBrowser {
-  /* `post` sends a request to the server. */
-  constructor(post) {
-    this.post = post;
-    this.reading = null; // Aborts the latest request.
-    this.chosen = {};
-    byId("queues-refresh").onclick = () => this.read(this.chosen);
+/* Repeats one request, and keeps its latest `answer` or `trouble`. */
+class Poll {
+  constructor(path) {
+    this.path = path;
+    this.receivedAt = Date.now(); // Unlike performance.now(), it counts while the computer sleeps.
   }
 
-  show(isShown) {
-    byId("queues-panel").hidden = !isShown;
-    if (isShown && !this.reading) this.read({});
+  get silentMs() {
+    return Date.now() - this.receivedAt;
   }
 
-  /* `chosen` has the `address` of a queue and a `state` of its jobs. Without them: all jobs of the first queue. */
-  async read(chosen) {
-    this.reading?.abort();
-    const { signal } = (this.reading = new AbortController());
-    draw(byId("queues-note"), "Reading…");
-    const listing = await this.post("queues", {}, signal);
-    const queues = listing.answer?.queues ?? [];
-    const queue = queues.find(each => each.address === chosen.address) ?? queues[0];
-    const wanted = { address: queue?.address, state: chosen.state ?? "" };
-    const { answer, trouble } = queue ? await this.post("jobs", wanted, signal) : { trouble: listing.trouble };
+  get age() {
+    return period(Math.max(0, this.answer.age_seconds + this.silentMs / 1000));
+  }
+
+  async refresh() {
+    clearTimeout(this.timer);
+    this.request?.abort();
+    if (document.hidden) return;
+    const { signal } = (this.request = new AbortController());
+    const { answer, trouble } = await post(this.path, chosen, AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS_MAX)]));
     if (signal.aborted) return;
-
-    this.chosen = chosen;
-    draw(byId("queues-trouble"), trouble);
-    draw(byId("queues-note"), listing.answer &&
-      `${counted(queues.length, "queue")}, as of ${new Date().toLocaleTimeString("en-GB")}`);
-    drawTable("queues", ["Queue", ...JOB_STATES.map(capitalized), "Oldest", "Retrying"], queues.map(each => this.lineOfQueue(each, wanted)));
-    draw(byId("jobs-note"), answer && [
-      `${answer.has_more ? "The first " : ""}${counted(answer.jobs.length, `${wanted.state} job`.trim())} of `,
-      element("code", shortened(queue.name.text, LINE_LETTERS_MAX)),
-      answer.has_more && ". kvcli queue show prints more."]);
-    drawTable("jobs", ["Job", "State", "Attempts", "Value", "Last error", "Times"], (answer?.jobs ?? []).map(lineOfJob));
-  }
-
-  lineOfQueue(queue, wanted) {
-    const { address, name, prefix, waiting, oldest_seconds, retrying, failures_max } = queue;
-    const button = (state, text) => element("button", {
-      "aria-pressed": String(address === wanted.address && state === wanted.state),
-      title: `Show ${state ? `the ${state}` : "all"} jobs`,
-      onclick: () => this.read({ address, state }),
-    }, text);
-    return element("tr", { key: address },
-      element("th", { scope: "row", class: "data" },
-        button("", element("code", shortened(name.text, LINE_LETTERS_MAX))),
-        prefix.bytes > 0 && element("small", " prefix ", element("code", shortened(prefix.text, LINE_LETTERS_MAX)))),
-      JOB_STATES.map(state => element("td", { "data-title": state }, button(state, withCommas(queue[state])))),
-      element("td", { "data-title": "oldest" }, waiting > 0 && period(oldest_seconds)),
-      element("td", { "data-title": "retrying" }, retrying > 0 && `${withCommas(retrying)}, after up to ${counted(failures_max, "failure")}`));
+    Object.assign(this, { answer, trouble, receivedAt: Date.now() });
+    this.timer = setTimeout(() => this.refresh(), POLL_MS);
+    drawPage();
   }
 }
 
-function lineOfJob(job) {
-  const { id, state, attempts, value, error, worker } = job;
-  const times = ["put", "due", "started", "failed"].filter(name => job[`${name}_at`] !== null);
-  return element("tr", { key: `${state} ${id.text}` },
-    element("th", { scope: "row", class: "data id" }, folded(id)),
-    element("td", { class: state === "dead" && "away" }, state),
-    element("td", { "data-title": "attempts" }, attempts),
-    element("td", { class: "data" }, folded(value)),
-    element("td", { class: "data" }, error && element("div", folded(error)),
-      worker && element("small", "last worker: ", folded(worker))),
-    element("td", times.map(name =>
-      element("div", element("small", `${name} `), new Date(1000 * job[`${name}_at`]).toLocaleString("en-GB")))));
+const overview = new Poll("overview");
+const listing = new Poll("listing");
+let chosen = { address: "", state: "", id: "" };
+
+function refresh() {
+  overview.refresh();
+  if (chosen.address) listing.refresh();
 }
+
+function choose(address, state, id = "") {
+  chosen = { address, state, id };
+  listing.answer = listing.trouble = undefined;
+  byId("job-id").value = id;
+  draw(byId("outcome"));
+  refresh();
+  drawPage();
+}
+
+function reveal(...choice) {
+  choose(...choice);
+  byId("jobs-bar").scrollIntoView({ block: "nearest" });
+}
+
+async function change(what, job) {
+  const name = `the job ${job.id.text}`;
+  if (what === "cancel" && !confirm(`Cancel ${name}? This deletes it.`)) return;
+  draw(byId("outcome"), "Sending…");
+  const { answer, trouble } = await post(what, { address: chosen.address, id: job.exact_id }, AbortSignal.timeout(REQUEST_MS_MAX));
+  const [done, why] = what === "retry" ? ["Retried", "is no longer dead or delayed"] : ["Cancelled", "no longer exists"];
+  draw(byId("outcome"), trouble
+    ? element("span", { class: "error" }, `The request to ${what} ${name} was not confirmed: ${trouble}`)
+    : answer.changed ? `${done} ${name}.` : `Nothing changed, because ${name} ${why}.`);
+  refresh();
+}
+
+/* Returns the level, the sentence and the details. */
+function headline(isStale) {
+  if (overview.trouble) return ["bad", "The queues cannot be read.", overview.trouble];
+  if (!overview.answer) return ["info", "Reading the queues…", ""];
+  if (isStale) return ["warn", "Waiting for an answer.", `The figures below are ${overview.age} old.`];
+  const { queues } = overview.answer;
+  if (!queues.length) return ["info", "There are no queues.", "A queue appears here once a program uses it."];
+  const sums = { capped: queues.flatMap(queue => queue.capped) };
+  for (const state of JOB_STATES) sums[state] = total(queues, state);
+  const jobs = `Jobs: ${listed(JOB_STATES.map(state => `${countOf(sums, state)} ${state}`))}.`;
+  const troubled = worstFirst(queues).filter(queue => queue.warnings.length);
+  if (!troubled.length) return ["good", "No queue needs attention.", jobs];
+  return [WARNINGS[troubled[0].warnings[0]].level, `${counted(troubled.length, "queue needs", "queues need")} attention.`, jobs];
+}
+
+function worstFirst(queues) {
+  const rank = queue => [...Object.keys(WARNINGS), undefined].indexOf(queue.warnings[0]);
+  return queues.toSorted((one, other) => rank(one) - rank(other));
+}
+
+/* Draws everything that changes with time alone. */
+function drawStatus() {
+  const isStale = overview.silentMs > STALE_MS;
+  const [level, sentence, more] = headline(isStale);
+  document.body.classList.toggle("stale", isStale);
+  draw(byId("sign"), icon(level));
+  draw(byId("sentence"), sentence);
+  draw(byId("more"), more);
+  draw(byId("age"), overview.answer && `Counted ${overview.age} ago`);
+  const { answer, trouble } = listing;
+  draw(byId("jobs-note"), answer
+    ? `${answer.has_more ? "The first " : ""}${counted(answer.jobs.length, `${chosen.state} job`.trim())}${chosen.id && " with this id"}, read ${listing.age} ago`
+    : element("span", { class: trouble && "error" }, trouble ?? "Reading…"));
+}
+
+function drawPage() {
+  const all = worstFirst(overview.answer?.queues ?? []);
+  const queue = all.find(each => each.address === chosen.address);
+  if (!queue && all.length) return choose(all[0].address, "");
+
+  const prefix = overview.answer?.prefix.text;
+  const title = prefix ? `Queues with the prefix ${prefix}` : "Queues";
+  document.title = `${title} · kvtwist`;
+  draw(byId("title"), title);
+  drawStatus();
+  for (const card of document.querySelectorAll(".card")) card.hidden = !queue;
+
+  const queues = all.filter(each => each.name.text.toLowerCase().includes(byId("filter").value.toLowerCase()));
+  const lines = (field, line) => queues.flatMap(each => each[field].map(row => line(each, row, reveal)));
+  drawPanel("queues", QUEUE_TITLES, queues.map(each => lineOfQueue(each, each === queue, reveal)));
+  drawPanel("workers", WORKER_TITLES, lines("workers", lineOfWorker), "Plain work() calls and workers up to 0.6.0 are not listed.");
+  drawPanel("schedules", SCHEDULE_TITLES, lines("schedules", lineOfSchedule));
+  drawJobs(queue);
+}
+
+function drawPanel(id, titles, lines, note = "") {
+  const cut = lines.length > LINES_MAX && `The first ${LINES_MAX} of ${withCommas(lines.length)}. Filter the queues to see others. `;
+  draw(byId(`${id}-note`), lines.length ? cut : "None found. ", note);
+  drawTable(id, titles, lines.slice(0, LINES_MAX));
+}
+
+function drawJobs(queue) {
+  const { jobs, now } = (queue && listing.answer) ?? { jobs: [] };
+  draw(byId("jobs-title"), queue && ["Jobs of ", nameOf(queue)]);
+  draw(byId("states"), queue && ["", ...JOB_STATES].map(state => element("button",
+    { "aria-pressed": String(state === chosen.state && !chosen.id), onclick: () => choose(queue.address, state) },
+    state ? `${capitalized(state)} ${countOf(queue, state)}` : "All")));
+  drawTable("jobs", JOB_TITLES, jobs.map((job, position) => linesOfJob(job, now, position === 0, change)));
+}
+
+byId("filter").oninput = drawPage;
+byId("find").onsubmit = event => {
+  event.preventDefault();
+  choose(chosen.address, "", byId("job-id").value);
+};
+document.onvisibilitychange = window.onhashchange = refresh;
+setInterval(drawStatus, 1000);
+drawPage();
+refresh();

@@ -52,8 +52,6 @@ const colourOf = (members, name) => `who-${Math.max(0, members.indexOf(name)) % 
 /* A partition of which nothing is known yet: leader, term, commit index, trouble, copies. */
 const UNKNOWN = ["", 0, 0, "nothing is known about it", []];
 
-const shortened = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
-
 /* A point on the ring. `turn` is 0 at the top, and 1 after a whole turn clockwise. */
 function pointAt(turn, radius) {
   const angle = 2 * Math.PI * turn;

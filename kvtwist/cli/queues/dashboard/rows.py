@@ -1,0 +1,97 @@
+"""Queues and jobs as JSON for the dashboard, with the rules for a queue's warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from kvtwist.recipes.queues.inspection import JobInfo
+from kvtwist.recipes.queues.managing.stats import CappedStats
+from kvtwist.recipes.queues.managing.workers import WorkerInfo
+from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
+from kvtwist.web.posts import shown
+
+UNCLAIMED_SECONDS: Final = 2.0
+"""An idle worker that does not list itself would have claimed a job in this time."""
+WAITING_SECONDS: Final = 10.0
+RUNNING_SECONDS: Final = 60.0
+OVERDUE_SECONDS: Final = 60.0
+TRACEBACK_BYTES_MAX: Final = 32 << 10
+
+Row: TypeAlias = dict[str, Any]
+
+
+def address_of(name: bytes, prefix: bytes) -> str:
+    """Return the exact text by which a page names a queue. Displayed names are escaped and cut."""
+    return f"{name.hex()}-{prefix.hex()}"
+
+
+def parse_queue_address(address: str) -> tuple[bytes, bytes]:
+    """Return the name and the prefix of a queue, or raise `ValueError`."""
+    name, prefix = map(bytes.fromhex, address.split("-"))
+    return name, prefix
+
+
+def counts_row(figures: CappedStats) -> Row:
+    queue = figures.stats
+    return queue._asdict() | {
+        "retrying": figures.retrying,
+        "failures_max": figures.failures_max,
+        "capped": sorted(figures.capped),
+        "address": address_of(queue.name, queue.prefix),
+        "name": shown(queue.name),
+        "prefix": shown(queue.prefix),
+    }
+
+
+def queue_row(
+    figures: CappedStats,
+    workers: Sequence[WorkerInfo],
+    schedules: Sequence[ScheduleInfo],
+    now: float,
+) -> Row:
+    """:param now: the cluster's Unix time. The browser's clock may be wrong."""
+    queue = figures.stats
+    starts = [each.oldest_started_at for each in workers if each.oldest_started_at]
+    longest_seconds = now - min(starts) if starts and queue.running else 0.0
+    has_workers = bool(workers or queue.running)
+    is_behind = has_workers and queue.oldest_seconds >= WAITING_SECONDS
+    # Retries go to the end of the queue, which a capped count does not reach.
+    mostly_fails = figures.capped and sum(each.failed - each.finished for each in workers) > 0
+    schedule_rows = [_schedule_row(each, now) for each in schedules]
+    warnings = {
+        "unserved": not has_workers and queue.oldest_seconds >= UNCLAIMED_SECONDS,
+        "failing": queue.dead or figures.retrying or mostly_fails,
+        "slow": is_behind or longest_seconds >= RUNNING_SECONDS,
+        "overdue": any(each["is_overdue"] for each in schedule_rows),
+    }
+    return counts_row(figures) | {
+        "now": now,
+        "longest_seconds": longest_seconds,
+        "warnings": [name for name, applies in warnings.items() if applies],
+        "workers": [*map(_worker_row, workers)],
+        "schedules": schedule_rows,
+    }
+
+
+def _worker_row(worker: WorkerInfo) -> Row:
+    return {name: value for name, value in worker._asdict().items() if name != "queues"}
+
+
+def _schedule_row(schedule: ScheduleInfo, now: float) -> Row:
+    return schedule._asdict() | {
+        "skipped": schedule.skipped,
+        "skipped_at": schedule.skipped_at,
+        "is_overdue": now - schedule.next_at >= OVERDUE_SECONDS,
+    }
+
+
+def job_row(job: JobInfo) -> Row:
+    texts = {"id": job.id, "error": job.error, "worker": job.worker, "progress": job.progress}
+    return {
+        **job._asdict(),
+        **{name: text and shown(text.encode()) for name, text in texts.items()},
+        "exact_id": job.id,
+        "value": shown(job.value),
+        "traceback": job.traceback and shown(job.traceback.encode(), TRACEBACK_BYTES_MAX),
+    }
