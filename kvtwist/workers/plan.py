@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist import aio, blocking
@@ -15,7 +16,7 @@ from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
 
 HANG_SECONDS: Final = 30.0
-_ENTRY_ITEMS: Final = 4
+_ENTRY_ITEMS: Final = (4, 5)
 
 Queue: TypeAlias = aio.Queue | blocking.Queue
 AnyQueue: TypeAlias = Queue | TypedQueue[Any, Any, Any]
@@ -80,6 +81,8 @@ def checked_consumer(
 def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[QueueSchedule]:
     """Check a list of ``(queue, name, schedule, value)``. *queue_of* resolves each first item.
 
+    A fifth item has the keywords of ``repeat``, as in ``{"overlap": False}``.
+
     :raises ValueError: names the first invalid entry.
     """
     shape = "(queue, name, schedule, value)"
@@ -87,7 +90,7 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
         raise ValueError(f"the schedules are a list of {shape}, not {type(given).__name__}")
     found: dict[object, QueueSchedule] = {}
     for number, entry in enumerate(given, 1):
-        if not isinstance(entry, list | tuple) or len(entry) != _ENTRY_ITEMS:
+        if not isinstance(entry, list | tuple) or len(entry) not in _ENTRY_ITEMS:
             raise ValueError(f"schedule {number} is not a tuple {shape}")
         try:
             each = _checked_schedule(queue_of(entry[0]), *entry[1:])
@@ -98,10 +101,14 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
     return [*found.values()]
 
 
-def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> QueueSchedule:
+def _checked_schedule(
+    queue: AnyQueue, name: str, times: Any, value: Any, keywords: object = MappingProxyType({})
+) -> QueueSchedule:
+    if not isinstance(keywords, Mapping) or keywords.keys() - {"overlap"}:
+        raise TypeError(f"a fifth item is a dict such as {{'overlap': False}}, not {keywords!r}")
     if isinstance(queue, TypedQueue):
         value = queue._values.encode("", value)
-    return QueueSchedule(untyped(queue), checked_series(name, times, value))
+    return QueueSchedule(untyped(queue), checked_series(name, times, value, **keywords))
 
 
 def untyped(queue: AnyQueue) -> Queue:

@@ -362,6 +362,7 @@ def test_bad_settings(params, message):
         (TICK | {"task": f"{shop.__name__}.plain"}, "is not a task"),
         (TICK | {"queue_name": "other"}, "'other'"),
         (TICK | {"args": "x"}, "args is a list"),
+        (TICK | {"overlap": "no"}, "overlap is True or False"),
     ],
 )
 def test_bad_schedules(entry, message):
@@ -369,6 +370,16 @@ def test_bad_schedules(entry, message):
         for run in (drain, lambda: call_command("check")):
             with pytest.raises(CommandError, match=rf"\['night'\]: .*{message}"):
                 run()
+
+
+def test_a_schedule_without_overlap(monkeypatch):
+    served = []
+    serve = "kvtwist.django.management.commands.kvworker.serve"
+    monkeypatch.setattr(serve, lambda _, schedules: served.extend(schedules))
+    entry = {"task": shop.echo.module_path, "schedule": "@daily UTC"}
+    with with_backend(OPTIONS={"schedules": {"a": entry, "b": entry | {"overlap": False}}}):
+        call_command("kvworker")
+    assert [each.series.overlap for each in served] == [True, False]
 
 
 def test_the_app_leaves_the_tasks_of_other_backends_picklable():

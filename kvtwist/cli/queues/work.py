@@ -77,7 +77,8 @@ EXIT_FAILED: Final = 1
 @click.option(
     "--schedules",
     metavar="MODULE:NAME",
-    help="Also run this list of (queue, name, schedule, value) tuples.",
+    help="Also run this list of (queue, name, schedule, value) tuples. "
+    'A fifth item can be {"overlap": False}.',
 )
 @click.option("--prefix", help='The PREFIX that "kvcli queue list" shows. QUEUE begins with it.')
 @click.pass_obj

@@ -37,6 +37,7 @@ class ScheduledTask(NamedTuple):
     name: str
     schedule: Any
     value: bytes
+    keywords: Mapping[str, bool]
 
 
 def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
@@ -68,19 +69,23 @@ def scheduled_tasks(alias: str, options: Options) -> list[ScheduledTask]:
 def _scheduled_task(alias: str, name: str, given: object) -> ScheduledTask:
     with _setting(alias, "OPTIONS", "schedules", name):
         checked_name(name)
-        entry = _checked_keys(given, ("task", "schedule", "args", "kwargs", "queue_name"))
+        entry = _checked_keys(
+            given, ("task", "schedule", "args", "kwargs", "queue_name", "overlap")
+        )
         if missing := {"task", "schedule"} - entry.keys():
             raise ValueError(f"the key {min(missing)!r} is missing")
         path, args, kwargs = entry["task"], entry.get("args", []), entry.get("kwargs", {})
         _check_type("task", path, str, "a dotted path")
         _check_type("args", args, (list, tuple), "a list")
         _check_type("kwargs", kwargs, Mapping, "a dictionary")
+        overlap = entry.get("overlap", True)
+        _check_type("overlap", overlap, bool, "True or False")
         checked_schedule(entry["schedule"])
         task = find_task_for(path, alias, entry.get("queue_name"))
         context = [None] if task.takes_context else []
         signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
         value = encoded(Call(path, normalize_json(args), normalize_json(kwargs)))
-        return ScheduledTask(task.queue_name, name, entry["schedule"], value)
+        return ScheduledTask(task.queue_name, name, entry["schedule"], value, {"overlap": overlap})
 
 
 def _check_type(name: str, value: object, kind: type | tuple[type, ...], what: str) -> None:

@@ -79,6 +79,11 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual((consumer.queue, schedule.queue, consumer.policy), (queue, queue, {}))
         self.assertEqual(schedule.series.value, b'"text"')
 
+    def test_a_schedule_without_overlap(self):
+        self.app.times = [("q", "a", 60, ""), ("q", "b", "@daily UTC", "", {"overlap": False})]
+        _, schedules = self.plan("billing:plain q --schedules billing:times")
+        self.assertEqual([each.series.overlap for each in schedules], [True, False])
+
     def test_bad_arguments(self):
         self.app.mixed = {"a": print, "b": handle_async}
         self.app.unfit = {blocking.Client(":1").queue("a"): handle_async}
@@ -113,6 +118,9 @@ class ArgumentTests(SynchronousTestCase):
             ([("q", "n", 60, 7)], "value"),
             ([(7, "n", 60, "")], "not a queue"),
             ([("typo", "n", 60, "")], "has no handler"),
+            ([(*good, False)], "a fifth item is a dict"),
+            ([(*good, {"overlaps": False})], "a fifth item is a dict"),
+            ([(*good, {"overlap": "no"})], "True or False"),
             ([good, good], "two schedules"),
         ):
             self.assert_refused("billing:plain q --schedules billing:times", text)

@@ -1,12 +1,16 @@
 """``repeat``: each time gets exactly one job."""
 
+import json
+import zoneinfo
 from datetime import UTC, datetime, timedelta
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import InvalidValue, Unavailable
 from kvtwist.kv.kv import KV
+from kvtwist.kv.log import Log
+from kvtwist.recipes.queues.scheduling import scheduler
 from kvtwist.recipes.queues.scheduling.plan import plan
 from kvtwist.recipes.queues.scheduling.times import checked_schedule, time_of_job
 from kvtwist.recipes.queues.source import Source
@@ -39,8 +43,55 @@ class TimeTests(SynchronousTestCase):
     def test_an_interval_is_aligned(self):
         self.assert_times(timedelta(minutes=15), "01-01T00:07", "01-01T00:15", "01-01T00:30")
 
+    def test_macros(self):
+        for macro, time in {
+            "@hourly": "01-01T01:00",
+            "@daily": "01-01T23:00",
+            "@midnight": "01-01T23:00",
+            "@weekly": "01-02T23:00",
+            "@monthly": "01-31T23:00",
+            "@yearly": "12-31T23:00",
+            "@annually": "12-31T23:00",
+        }.items():
+            self.assert_times(f"{macro} Europe/Berlin", "01-01T00:00", time)
+
+    def test_a_range_can_end_on_sunday(self):
+        for field, days in {
+            "sat-sun": (2, 3, 9),
+            "6-0": (2, 3, 9),
+            "tue,FRI-SUN/2": (3, 5, 8),
+            "sun-sun": (3, 10),
+            "0-0": (3, 10),
+            "1-02": (4, 5, 11),
+        }.items():
+            times = (f"01-{day:02}T00:00" for day in days)
+            self.assert_times(f"0 0 * * {field} UTC", "01-01T00:00", *times)
+
+    def test_the_two_day_fields(self):
+        self.assert_times("0 0 5 * mon UTC", "01-01T00:00", "01-04T00:00", "01-05T00:00")
+        self.assert_times("0 0 */2 * mon UTC", "01-01T00:00", "01-11T00:00", "01-25T00:00")
+
+    def test_each_mistake_gets_its_cause(self):
+        for text, cause in {
+            "CRON_TZ=UTC 0 3 * * *": "cannot set CRON_TZ",
+            "TZ=Asia/Tokyo @daily": "'0 3 * * * Asia/Tokyo'",
+            "0 3 * * * TZ=UTC": "cannot set TZ",
+            "0 0 3 * * *": "field for seconds",
+            "0 0 3 ? * MON-FRI UTC": "field for seconds",
+            "0 3 * * * Montreal": "known time zone",
+            "@daily": "'@daily UTC'",
+            "@reboot UTC": "no macro '@reboot'",
+        }.items():
+            self.assertIn(cause, str(self.assertRaises(ValueError, checked_schedule, text)))
+
+    def test_a_zone_in_the_wrong_case(self):
+        self.patch(zoneinfo, "ZoneInfo", {}.__getitem__)  # some file systems ignore the case
+        for zone in ("UTC", "Europe/Berlin"):
+            error = self.assertRaises(ValueError, checked_schedule, f"0 3 * * * {zone.lower()}")
+            self.assertIn(f"write {zone}", str(error))
+
     def test_bad_schedules(self):
-        texts = "", "@daily UTC", "0 3 * * *", "0 0 3 * * *", "61 * * * * UTC", "0 0 30 2 * UTC"
+        texts = "", "@daily", "0 3 * * *", "0 0 3 * * *", "61 * * * * UTC", "0 0 30 2 * UTC"
         zones = (f"0 3 * * * {each}" for each in ("Mars/Base", "Europe", "../x", "\0"))
         for each in (*texts, *zones, "*/0 * * * * UTC", "² * * * * UTC", 0, -1, float("inf")):
             self.assertRaises(ValueError, checked_schedule, each)
@@ -131,7 +182,7 @@ class DeployTests(SynchronousTestCase):
         self.assertEqual(self.start("0 3 * * *", "06-02T03:05"), utc("06-02T03:00"))
 
 
-class RepeatTests(ClockCase):
+class ScheduleCase(ClockCase):
     def setUp(self):
         super().setUp()
         self.result(self.sleep(11 - self.now % 10))
@@ -143,6 +194,8 @@ class RepeatTests(ClockCase):
     async def offsets(self):
         return [self.offset(time_of_job(each.id)) for each in await self.jobs.list()]
 
+
+class RepeatTests(ScheduleCase):
     async def assert_once_and_in_time(self, errors):
         def handle(job):
             runs.append((self.offset(job.due_at), 0 <= self.now - job.due_at.timestamp() < 0.5))
@@ -267,3 +320,103 @@ class RepeatTests(ClockCase):
         await self.jobs.put("", due_at=datetime.fromtimestamp(self.zero + 3, UTC))
         async with self.jobs.take() as job:
             self.assertAlmostEqual(self.offset(job.due_at), 3, places=2)
+
+    @simulated
+    async def test_localtime_works_with_a_warning(self):
+        self.patch(zoneinfo, "ZoneInfo", lambda _: UTC)  # not every machine has that zone
+        reports = self.spied(Log, "report")
+        running = [self.jobs.repeat(zone, f"0 3 * * * {zone}") for zone in ("localtime", "UTC")]
+        await self.sleep(1)
+        await self.stop(*running)
+        self.assertEqual(len(await self.jobs.schedules()), 2)
+        self.assertEqual(["time zone localtime" in each[2] for each in reports], [True])
+
+
+class OverlapTests(ScheduleCase):
+    """The times are 2, 4, 6 and so on, and the tests act between them."""
+
+    async def start(self, *queues):
+        for each in queues or [self.jobs]:
+            self.addCleanup(each.repeat("s", 2, overlap=False).cancel)
+        await self.assert_next([2], 0)
+
+    async def assert_next(self, offsets, skipped):
+        await self.sleep(2)
+        (info,) = await self.jobs.schedules()
+        self.assertEqual((sorted(await self.offsets()), info.skipped), (offsets, skipped))
+
+    @simulated
+    async def test_a_waiting_running_or_delayed_job_blocks(self):
+        await self.start()
+        await self.assert_next([2], 1)
+        async with self.jobs.take() as job:
+            await self.assert_next([2], 2)
+            await job.retry(100)
+        await self.assert_next([2], 3)
+        await self.jobs.cancel(job.id)
+        await self.assert_next([10], 3)
+        (info,) = await self.jobs.schedules()
+        self.assertEqual(info, ("s", "every 2 s", self.zero + 10, self.zero + 12))
+        self.assertEqual(info.skipped_at, self.zero + 8)
+
+    async def assert_shared(self, processes):
+        await self.start(*(self.queue_at(0) for _ in range(processes)))
+        await self.assert_next([2], 1)
+        await self.drain(self.jobs)
+        await self.assert_next([6], 1)
+
+    @simulated
+    async def test_8_processes(self):
+        await self.assert_shared(8)
+
+    @simulated
+    async def test_256_processes(self):
+        await self.assert_shared(256)
+
+    @simulated
+    async def test_a_dead_letter_does_not_block(self):
+        self.jobs = self.kv.with_prefix("app:").queue("q")
+        await self.start()
+        async with self.jobs.take() as job:
+            await job.fail("broken")
+        await self.assert_next([2, 4], 0)
+        await self.assert_next([2, 4], 1)
+
+    async def change_dead_letter_before_the_commit(self, change):
+        async def located(*arguments):
+            patch.restore()
+            found = await scheduler.located(*arguments)
+            self.assertTrue(await change(job.id))
+            return found
+
+        await self.start()
+        async with self.jobs.take() as job:
+            await job.fail("broken")
+        patch = self.patch(scheduler, "located", located)
+
+    @simulated
+    async def test_a_retry_before_the_commit(self):
+        await self.change_dead_letter_before_the_commit(self.jobs.retry)
+        await self.assert_next([2], 1)
+
+    @simulated
+    async def test_a_cancellation_before_the_commit(self):
+        await self.change_dead_letter_before_the_commit(self.jobs.cancel)
+        await self.assert_next([4], 0)
+
+    @simulated
+    async def test_a_job_that_the_search_misses_blocks(self):
+        await self.start()
+        self.patch(scheduler, "located", lambda *_: succeed(None))
+        await self.assert_next([2], 1)
+
+    @simulated
+    async def test_a_count_that_an_old_release_drops_is_not_written_back(self):
+        await self.start()
+        await self.assert_next([2], 1)
+        fields = json.loads((await self.kv.get(LAYOUT.schedule("s"))).value)
+        old = {name: fields[name] for name in ("last", "next", "fired", "text")}
+        await self.kv.put(LAYOUT.schedule("s"), json.dumps(old))
+        commits = self.spied(scheduler, "commit_jobs")
+        await self.assert_next([2], 1)
+        self.assertEqual(len(commits), 1)

@@ -12,19 +12,27 @@ from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.scheduling.plan import read_progress
 
 
-class ScheduleInfo(NamedTuple):
+class _ScheduleFields(NamedTuple):
+    name: str
+    schedule: str
+    fired_at: float | None
+    next_at: float
+
+
+class ScheduleInfo(_ScheduleFields):
     """A schedule of a queue. Times are in Unix seconds.
 
     :ivar name: the name that was passed to `Queue.repeat`.
     :ivar schedule: the cron expression, or a description of the interval or function.
     :ivar fired_at: the scheduled time of its last job, or ``None`` before the first.
     :ivar next_at: its next time. If that has passed, no process runs the schedule.
+    :ivar skipped: how many times have got no job because of ``overlap=False``. It is an attribute,
+        and not in the tuple.
+    :ivar skipped_at: the last of those times, or ``None``. It is an attribute too.
     """
 
-    name: str
-    schedule: str
-    fired_at: float | None
-    next_at: float
+    skipped: int = 0
+    skipped_at: float | None = None
 
 
 async def list_schedules(kv: KV, layout: Layout) -> list[ScheduleInfo]:
@@ -36,7 +44,10 @@ async def list_schedules(kv: KV, layout: Layout) -> list[ScheduleInfo]:
             found.append(ScheduleInfo(name, "damaged", None, 0.0))
             continue
         fired_at = progress.fired.timestamp() if progress.fired else None
-        found.append(ScheduleInfo(name, progress.text, fired_at, progress.next.timestamp()))
+        info = ScheduleInfo(name, progress.text, fired_at, progress.next.timestamp())
+        if progress.skipped_at is not None:
+            info.skipped, info.skipped_at = progress.skipped, progress.skipped_at.timestamp()
+        found.append(info)
     return found
 
 

@@ -7,6 +7,8 @@ Rule 2: each process follows its own schedule, and only describes it in the key.
 Rule 3: the key also holds the next time that any process expects. Times from then on are *missed*
     if nobody fires them, and share one job. Earlier times before a process has started are not:
     its schedule is new, and a deploy must not fire it for the past.
+Rule 4: a *skipped* time is settled as in rule 1, but without a job. The key still names the last
+    job. Release 0.6.0 ignores the count of such times, and drops it when it writes.
 """
 
 from __future__ import annotations
@@ -23,15 +25,21 @@ class Progress(NamedTuple):
 
     :ivar last: no time up to this one gets a job any more.
     :ivar fired: the time of the last job, if there was one.
+    :ivar skipped: the number of skipped times, of which *skipped_at* is the last.
     """
 
     last: datetime
     next: datetime
     fired: datetime | None
     text: str
+    skipped: int = 0
+    skipped_at: datetime | None = None
 
     def encoded(self) -> bytes:
-        return json.dumps(self._asdict(), default=datetime.isoformat).encode()
+        fields = self._asdict()
+        if not self.skipped:
+            del fields["skipped"], fields["skipped_at"]
+        return json.dumps(fields, default=datetime.isoformat).encode()
 
 
 class Plan(NamedTuple):
@@ -54,7 +62,11 @@ def read_progress(value: bytes) -> Progress | None:
         last, following = (datetime.fromisoformat(fields[each]) for each in ("last", "next"))
         text = fields["text"].encode(errors="replace").decode()
         fired = None if fields["fired"] is None else datetime.fromisoformat(fields["fired"])
-        return Progress(last.astimezone(UTC), following.astimezone(UTC), fired, text)
+        progress = Progress(last.astimezone(UTC), following.astimezone(UTC), fired, text)
+        if skipped := int(fields.get("skipped", 0)):
+            skipped_at = datetime.fromisoformat(fields["skipped_at"]).astimezone(UTC)
+            return progress._replace(skipped=skipped, skipped_at=skipped_at)
+        return progress
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None
 
@@ -78,9 +90,15 @@ def plan(
         due = stored.next  # the schedule before a deploy has missed it
         _, wake = times.around(due, now)
     if due is not None:
-        return Plan(Progress(due, wake, due, times.text), due, wake)
+        return Plan(stored._replace(last=due, next=wake, fired=due, text=times.text), due, wake)
     if is_first or not now < stored.next <= wake:
         # `last` stays, as another process may fire `latest`. But a new series must count from it.
         last = latest if latest and times.begins_anew(stored.last, latest) else stored.last
-        return Plan(Progress(last, wake, stored.fired, times.text), None, wake)
+        return Plan(stored._replace(last=last, next=wake, text=times.text), None, wake)
     return Plan(stored, None, stored.next)  # if nobody expects that time any more, it is not missed
+
+
+def skipping(step: Plan, previous: datetime) -> Progress:
+    """Return what the key holds if *step* adds no job, because that of *previous* is unfinished."""
+    skipped = step.progress.skipped + 1
+    return step.progress._replace(fired=previous, skipped=skipped, skipped_at=step.due)

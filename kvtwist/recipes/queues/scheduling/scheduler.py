@@ -14,8 +14,9 @@ from kvtwist.errors import ConditionsFailed, InvalidValue, KvtwistError, Refused
 from kvtwist.recipes.outages import RETRY_SECONDS_MAX
 from kvtwist.recipes.queues.enqueue import commit_jobs
 from kvtwist.recipes.queues.finding.clock import STEP_SECONDS
-from kvtwist.recipes.queues.model.layout import stored
-from kvtwist.recipes.queues.scheduling.plan import Plan, Progress, plan, read_progress
+from kvtwist.recipes.queues.inspection import located, version_of_value
+from kvtwist.recipes.queues.model.layout import JOB, stored
+from kvtwist.recipes.queues.scheduling.plan import Plan, Progress, plan, read_progress, skipping
 from kvtwist.recipes.queues.scheduling.times import (
     Schedule,
     Times,
@@ -38,10 +39,27 @@ class Series(NamedTuple):
     name: str
     times: Times
     value: bytes
+    overlap: bool = True
 
 
-def checked_series(name: str, schedule: Schedule, value: bytes | str) -> Series:
-    return Series(checked_name(name), checked_schedule(schedule), checked_bytes("value", value))
+def checked_series(
+    name: str, schedule: Schedule, value: bytes | str, overlap: bool = True
+) -> Series:
+    if not isinstance(overlap, bool):
+        raise TypeError(f"overlap is True or False, not {type(overlap).__name__}")
+    return Series(
+        checked_name(name), checked_schedule(schedule), checked_bytes("value", value), overlap
+    )
+
+
+async def finished_condition(source: Source, stored_id: bytes) -> Condition | None:
+    """Return a condition that holds while a job stays gone or dead; ``None`` if it is neither."""
+    if found := await located(source, stored_id):
+        layout, place = found.layout, found.entry.place
+        return Condition(layout.key(place, JOB), None) if layout == layout.dead else None
+    if await version_of_value(source, stored_id):  # the search can miss a job that keeps moving
+        return None
+    return Condition(source.layout.data(stored_id), 0)
 
 
 class Scheduler:
@@ -81,6 +99,8 @@ class Scheduler:
 
     async def _loop(self) -> None:
         kv, seconds = self._source.kv, 0.0
+        if warning := self._series.times.warning:
+            kv.links.log.report(self._what, warning)
         with suppress(CancelledError):
             while not self._is_stopped:
                 await kv.links.pause(seconds)
@@ -114,7 +134,8 @@ class Scheduler:
         await self._call(lambda: plans.append(plan(*arguments)))
         (step,) = plans
         if step.progress != progress:
-            await self._commit(step.progress, step.due, record.version if record else 0)
+            previous = progress.fired if progress else None
+            await self._advance(step, previous, record.version if record else 0)
         self._is_first = False
         if (step.progress.last - latest).total_seconds() > STEP_SECONDS:
             advice = "If the nodes' clocks were wrong, reset it with kvcli queue unschedule"
@@ -125,13 +146,26 @@ class Scheduler:
         seconds = PAUSE_PART * (step.wake - self._now()[0]).total_seconds()
         return min(seconds + PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX) if seconds > 0 else 0.0
 
-    async def _commit(self, progress: Progress, due: datetime | None, version: int) -> None:
-        source, (name, _, value) = self._source, self._series
+    async def _advance(self, step: Plan, previous: datetime | None, version: int) -> None:
+        """Commit *step*, but skip its time if its job must not overlap that of *previous*."""
+        progress, due, when = step.progress, step.due, [Condition(self._key, version)]
+        if due and previous and not self._series.overlap:
+            id = stored(job_id(self._series.name, previous))
+            if (finished := await finished_condition(self._source, id)) is None:
+                progress, due = skipping(step, previous), None
+            else:
+                when.append(finished)
+        await self._commit(progress, due, when)
+
+    async def _commit(
+        self, progress: Progress, due: datetime | None, when: list[Condition]
+    ) -> None:
+        source, (name, _, value, _) = self._source, self._series
         operations: list[Operation] = [Put(self._key, progress.encoded())]
         if due is not None:
             id = stored(job_id(name, due))
             operations.append(Enqueue(source.whole, value, id, 0.0, _commit=commit_jobs))
-        await commit_jobs(source.kv, "batch", operations, [Condition(self._key, version)], None)
+        await commit_jobs(source.kv, "batch", operations, when, None)
 
     def _now(self) -> tuple[datetime, datetime]:
         """Return the earliest and the latest time that it can be."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from kvtwist.api.operations import checked_function, checked_seconds
+from kvtwist.recipes.queues.scheduling.cron import checked_cron, cron_warning
 
 Schedule: TypeAlias = str | float | timedelta | Callable[[datetime], datetime]
 """A cron expression with a time zone, an interval, or a function from one time to the next."""
@@ -30,11 +31,13 @@ class Times(NamedTuple):
     :ivar text: describes it to operators.
     :ivar after: returns the time that follows its argument.
     :ivar is_fixed: whether the times are the same from wherever one begins.
+    :ivar warning: what a scheduler logs at its start, if anything.
     """
 
     text: str
     after: Callable[[datetime], datetime]
     is_fixed: bool = True
+    warning: str = ""
 
     def around(self, last: datetime, now: datetime) -> tuple[datetime | None, datetime]:
         """Return the latest time after *last* and up to *now*, if any, and the time after it."""
@@ -59,7 +62,8 @@ class Times(NamedTuple):
 def checked_schedule(schedule: Schedule) -> Times:
     """Return the times of *schedule*, or raise `TypeError` or `ValueError`."""
     if isinstance(schedule, str):
-        return _checked_cron(schedule)
+        after = checked_cron(schedule)
+        return Times(" ".join(schedule.split()), after, warning=cron_warning(schedule))
     if callable(schedule):
         checked_function("schedule", schedule)
         name = getattr(schedule, "__name__", type(schedule).__name__)
@@ -94,41 +98,6 @@ def time_of_job(id: str) -> datetime | None:
         with suppress(ValueError):
             return datetime.fromisoformat(found[1])
     return None
-
-
-def _checked_cron(text: str) -> Times:
-    from zoneinfo import ZoneInfo
-
-    from cronsim import CronSimError
-
-    if len(words := text.split()) != 6:
-        raise ValueError(
-            f"a cron schedule has five fields and a time zone, as in '0 3 * * * UTC', not {text!r}"
-            ". An interval is a number of seconds, or a timedelta"
-        )
-    try:
-        zone = UTC if words[5] == "UTC" else ZoneInfo(words[5])
-    except (KeyError, OSError, ValueError):
-        raise ValueError(
-            f"the schedule {text!r} does not end with a known time zone, such as UTC or "
-            "Europe/Berlin. If the name is right, install the package tzdata"
-        ) from None
-    after = partial(_after_by_cron, " ".join(words[:5]), zone)
-    try:
-        after(_EPOCH)
-    except (CronSimError, ValueError) as error:
-        raise ValueError(f"the schedule {text!r} is invalid: {str(error).lower()}") from None
-    return Times(" ".join(words), after)
-
-
-def _after_by_cron(expression: str, zone: tzinfo, time: datetime) -> datetime:
-    from cronsim import CronSim
-
-    for local in CronSim(expression, time.astimezone(zone)):
-        # In the repeated hour of autumn, it first yields times of that hour's first pass.
-        if (found := local.astimezone(UTC)) > time:
-            return found
-    raise ValueError("no day matches it")
 
 
 def _after_by_function(function: Callable[[datetime], object], time: datetime) -> datetime:
