@@ -26,6 +26,7 @@ from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.model.policy import Policy
 from kvtwist.recipes.queues.scheduling import scheduler
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
+from kvtwist.recipes.queues.scheduling.times import checked_schedule
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working import taking, worker
 from kvtwist.recipes.registrations import Registering
@@ -285,9 +286,9 @@ def dead_letter_ends_series(patch: Patch) -> None:
     """A scheduler adds no job while its queue has a dead letter."""
 
     def made(before: Any) -> Any:
-        async def _commit(self: Scheduler, progress: Any, due: Any, version: int) -> None:
+        async def _commit(self: Scheduler, progress: Any, due: Any, when: Any) -> None:
             dead = await self._source.kv.count(self._source.layout.dead.places)
-            await before(self, progress, None if dead else due, version)
+            await before(self, progress, None if dead else due, when)
 
         return _commit
 
@@ -324,3 +325,36 @@ def result_comes_first(patch: Patch) -> None:
         return _commit
 
     patch.replace(JobWrites, "_commit", made)
+
+
+@MUTANTS.add
+def skip_forgets_the_job(patch: Patch) -> None:
+    """A skipped time counts as fired, so the next time looks for a job that never was."""
+    patch.replace(scheduler, "skipping", instead(lambda step, _: step.progress))
+
+
+@MUTANTS.add
+def dead_letter_blocks(patch: Patch) -> None:
+    """A job counts as unfinished while its value exists."""
+    patch.replace(scheduler, "located", instead(lambda *_: succeed(None)))
+
+
+@MUTANTS.add
+def stored_schedule_wins(patch: Patch) -> None:
+    """A scheduler follows the interval that its key describes."""
+
+    def made(before: Any) -> Any:
+        def plan(times: Any, stored: Any, *arguments: Any) -> Any:
+            if stored and stored.text.startswith("every"):
+                times = checked_schedule(float(stored.text.split()[1]))
+            return before(times, stored, *arguments)
+
+        return plan
+
+    patch.replace(scheduler, "plan", made)
+
+
+@MUTANTS.add
+def fail_retries(patch: Patch) -> None:
+    """`fail` only counts an attempt."""
+    _mistake(patch, Event.FAIL, Event.RETRY)

@@ -32,7 +32,8 @@ class Plan(NamedTuple):
     :ivar waits_seconds: a worker draws one for each ``take``.
     :ivar drift: a clock is so much too fast or too slow.
     :ivar recipes: ``keys`` are leases and registrations. A run with only one is much faster.
-        ``schedules`` do not go with ``queue``, whose invariants must know all jobs of a program.
+        ``schedules`` and ``deploys`` do not go with ``queue``, whose invariants must know all jobs
+        of a program.
     :ivar loses_node: one is killed for good at the end of the faults.
     """
 
@@ -96,10 +97,14 @@ def draw(seed: int) -> Plan:
     # With a second fault of the nodes' time, a job may be late by its delay.
     is_steady = not (plan.outage_seconds or plan.node_error_seconds)
     steps = ("", "node", "nodes", "nodes") if is_steady else ("", "programs")
-    return plan._replace(
+    plan = plan._replace(
         clock_steps=choice(steps),
         strict_attempts=choice((False, False, None, True)),
         interrupted=choice((0.0, 0.1)),
         plain=choice((0.0, 0.0, 0.1)),
         recipes=recipes if "queue" in recipes else recipes + choice(((), *[("schedules",)] * 2)),
     )
+    # Steps of all clocks call for `unschedule`, which forgets the previous job.
+    if {"queue", "schedules"} & {*plan.recipes} or plan.clock_steps == "nodes":
+        return plan
+    return plan._replace(recipes=(*plan.recipes, "deploys"))

@@ -11,6 +11,7 @@ from typing import Any
 
 from kvtwist.client import HeldLock, Put
 from kvtwist.errors import LockLost, LockTaken
+from tests.simulation.recipes.deploys import Deploys
 from tests.simulation.recipes.jobs import OUTAGES, JobFailed, Jobs, Task
 from tests.simulation.recipes.plan import WALL_ERRORS_SECONDS, Plan
 from tests.simulation.recipes.schedules import Schedules
@@ -51,6 +52,7 @@ class Program:
             "semaphore": [self.use_permit, self.use_permit],
             "queue": Jobs(self).tasks(),
             "schedules": Schedules(self).tasks(),
+            "deploys": Deploys(self).tasks(),
         }
         return [task for recipe in self.plan.recipes for task in tasks[recipe]]
 

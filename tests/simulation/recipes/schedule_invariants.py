@@ -1,10 +1,12 @@
-"""The promises of schedules, ``due_at`` and results, in the form of `invariants`."""
+"""The promises of schedules, ``due_at``, ``fail`` and results, in the form of `invariants`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import accumulate, pairwise
+from math import ceil, floor
 
+from tests.simulation.recipes.deploys import NEW_SECONDS
 from tests.simulation.recipes.notes import Notes
 from tests.simulation.recipes.plan import NODES, Plan
 from tests.simulation.recipes.schedules import STEPS_SECONDS
@@ -21,7 +23,8 @@ def one_job_for_each_time(notes: Notes, plan: Plan) -> Iterator[str]:
 
 
 def no_time_is_early(notes: Notes, plan: Plan) -> Iterator[str]:
-    return _early(notes, "scheduled job")
+    for kind in ("scheduled job", "overlapping job", "exclusive job"):
+        yield from _early(notes, kind)
 
 
 def due_at_is_kept(notes: Notes, plan: Plan) -> Iterator[str]:
@@ -65,6 +68,32 @@ def results_are_committed(notes: Notes, plan: Plan) -> Iterator[str]:
                 yield f"{job} has the result {result}, but {winners.get(job)} has committed it"
 
 
+def jobs_do_not_overlap(notes: Notes, plan: Plan) -> Iterator[str]:
+    for now, _, jobs in notes["unfinished"]:
+        if len(jobs) > 1:
+            yield f"{jobs} are all unfinished at {now:.3f}"
+
+
+def skipping_ends(notes: Notes, plan: Plan) -> Iterator[str]:
+    for began, _, end in notes["deployed"]:
+        if not any(began <= due <= end for _, _, due in notes["exclusive job"]):
+            yield f"the series without overlap has no job from {began:.3f} to {end:.3f}"
+
+
+def new_schedule_holds(notes: Notes, plan: Plan) -> Iterator[str]:
+    for began, _, end in notes["deployed"]:
+        times = sorted({due for _, _, due in notes["overlapping job"] if began <= due <= end})
+        steps = range(ceil(began / NEW_SECONDS), floor(end / NEW_SECONDS) + 1)
+        if times != [each * NEW_SECONDS for each in steps]:
+            yield f"from {began:.3f} to {end:.3f}, the changed schedule has jobs at {times}"
+
+
+def fail_is_final(notes: Notes, plan: Plan) -> Iterator[str]:
+    for _, job, error, found in notes["after fail"]:
+        if found != ("dead", error):
+            yield f"{job} is {found} after fail({error!r})"
+
+
 SCHEDULE_INVARIANTS = (
     one_job_for_each_time,
     no_time_is_early,
@@ -72,4 +101,8 @@ SCHEDULE_INVARIANTS = (
     series_go_on,
     no_time_is_skipped,
     results_are_committed,
+    jobs_do_not_overlap,
+    skipping_ends,
+    new_schedule_holds,
+    fail_is_final,
 )

@@ -30,6 +30,7 @@ from kvtwist.testing.network import Host, Network, NetworkQuality
 from tests.simulation.planting import Patch, instead, planted
 from tests.simulation.recipes.claims import note_claims
 from tests.simulation.recipes.clocks import promised_delays, step_clocks
+from tests.simulation.recipes.deploys import observe_deploys
 from tests.simulation.recipes.invariants import violations
 from tests.simulation.recipes.jobs import STOP_SECONDS, Task, is_expected
 from tests.simulation.recipes.notes import Notes
@@ -235,6 +236,8 @@ class Simulation(Scenario):
         await self.play(kv)
         if "schedules" in self.plan.recipes:
             await observe_schedules(self, kv)
+        if "deploys" in self.plan.recipes:
+            await observe_deploys(self, kv)
 
     def _start(self, number: int) -> None:
         name = self.names[number] = f"p{number}-{len(self._programs)}"

@@ -46,6 +46,12 @@ class SimulationTests(RunCase):
         for kind in ("scheduled job", "dead scheduled job", "due_at job", "awaited result"):
             self.assertIn(kind, first.counts, "X1")
 
+    def test_deploys(self) -> None:
+        first, again = (run(recipes=("deploys",), working=3) for _ in range(2))
+        self.assertEqual(first.digest, again.digest)
+        for kind in ("deployed", "unfinished", "skipped times", "after fail", "commits"):
+            self.assertGreater(first.counts[kind], 0, "X1")
+
     def test_a_failure_keeps_nothing_of_its_run(self) -> None:
         """The collector would end the run's programs, and log their errors, in a later test."""
         self.patch(simulation, "violations", lambda *_: {"no_error": "planted"})
