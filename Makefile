@@ -79,7 +79,7 @@ test-django: $(DJANGO)/installed ## test the task backend and its guide on Djang
 $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
-		--no-compile --editable . 'django==6.*' pytest-django
+		--no-compile --editable . 'django==6.*' pytest-django opentelemetry-sdk
 	@touch $@
 
 test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd and Docker, in QEMU; PARTS, COMPOSE, WHEEL

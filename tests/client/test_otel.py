@@ -146,6 +146,19 @@ class TelemetryTests(SynchronousTestCase):
         writes = [each for each in self.named("batch") + self.named("put") if each.status.is_ok]
         self.assertEqual(len(writes), 3)  # the two commits, and the queue's index
 
+    def test_each_job_of_a_schedule_begins_a_trace(self):
+        async def main():
+            async with aio.Client(self.node.peers, on_call=self.hook()) as kv:
+                stop = asyncio.Event()
+                with self.span("start"):
+                    repeating = kv.queue("q").repeat("s", 0.1, stop=stop)
+                    await asyncio.gather(
+                        repeating, kv.queue("q").work(lambda _: stop.set(), stop=stop)
+                    )
+
+        asyncio.run(main())
+        self.assertEqual({each.parent for each in self.named("send q")}, {None})
+
     def test_a_broken_sampler_fails_no_job(self):
         self.patch(self.tracers.sampler, "should_sample", lambda *_, **__: 1 / 0)
         with (

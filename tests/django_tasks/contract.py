@@ -22,10 +22,12 @@ from django.core.management import CommandError, call_command
 from django.tasks import default_task_backend, signals, task_backends
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
+from opentelemetry.sdk.trace import TracerProvider
 
 from kvtwist.django.tasks import KvtwistBackend
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.errors import JobFailed, LockLost
+from kvtwist.otel import Telemetry
 from kvtwist.testing.processes import Processes
 from tests.django_tasks.settings import BACKEND, TICK
 from tests.processes import test_readme
@@ -424,3 +426,12 @@ def test_the_guide(request):
         case.assert_runs("docs/guides/django-tasks.md")
     except SkipTest as reason:
         pytest.fail(str(reason))
+
+
+def test_a_task_runs_in_the_trace_that_has_enqueued_it():
+    tracers = TracerProvider(shutdown_on_exit=False)
+    with override_settings(KVTWIST={"on_call": Telemetry(tracer_provider=tracers)}):
+        with tracers.get_tracer("test").start_as_current_span("request") as request:
+            results = shop.trace_id.enqueue(), shop.async_trace_id.enqueue()
+        drain()
+    assert {*map(returned, results)} == {str(request.context.trace_id)}

@@ -12,6 +12,7 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections
 from django.tasks import task
 from django.utils.module_loading import import_string
+from opentelemetry import trace
 
 from kvtwist.django.clients import shared_client
 
@@ -129,3 +130,13 @@ async def leave_work_behind():
 async def exit_in_a_callback():
     asyncio.get_running_loop().call_soon(sys.exit)
     await asyncio.Event().wait()
+
+
+@task
+def trace_id():
+    return str(trace.get_current_span().get_span_context().trace_id)
+
+
+@task
+async def async_trace_id():
+    return trace_id.func()

@@ -515,7 +515,7 @@ class QueueDashboardTests(BrowserTests):
             await mail.put(f"order {number}")
         await self.client.queue("sms").put("hello")
         await (await self.client.queue("sms").take().take()).retry()
-        await self.sees("#queues", "1 job retrying, after up to 1 failure")
+        await self.sees("#queues", "1 job retrying after 1 failure")
         await self.sees("#queues tbody tr", "mailNo worker listed")
         await self.sees("#queues tbody tr", "55+")
         await self.click("#queues .unserved")
@@ -532,8 +532,11 @@ class QueueDashboardTests(BrowserTests):
         await self.sees("#jobs", f"ValueError: {HOSTILE}")
         await self.sees("#jobs .traceback", "in test_find_retry_and_cancel")
         self.assertEqual(await self.browser.evaluate("document.images.length"), 0)
-        await self.browser.look_like(360, 800)
-        self.assertLess(await self.browser.evaluate("byId('jobs').parentNode.scrollWidth"), 360)
+        for width in (1000, 360):
+            await self.browser.look_like(width, 800)
+            self.assertLess(
+                await self.browser.evaluate("byId('jobs').parentNode.scrollWidth"), width
+            )
         await self.browser.evaluate("window.confirm = () => false")
         await self.click("#jobs .dead .cancel")
         await self.click("#jobs .dead .retry")

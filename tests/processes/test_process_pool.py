@@ -210,6 +210,7 @@ class PoolTests(SynchronousTestCase):
             self.assertIn("has raised, or was not awaited", ignored.error)
             self.assertRegex(divided.error, r"^ZeroDivisionError.*app\.py")
             self.assertIn("in divide", divided.traceback)
+            self.assertIn("app.py", divided.traceback.splitlines()[1])
 
     def test_a_crash_fails_one_job_and_children_are_recycled(self):
         _, crashed, *ids = self.drain("crash pid pid pid", "--jobs-per-process 2")

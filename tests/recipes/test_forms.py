@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 from collections import UserDict
 from functools import partial
 from math import inf
@@ -12,6 +13,7 @@ from unittest import mock
 from kvtwist import aio, blocking
 from kvtwist.client import Condition, Increment
 from kvtwist.errors import LockLost
+from kvtwist.recipes.queues.claiming import progress
 from tests.client.test_forms import NodeCase
 
 
@@ -228,3 +230,23 @@ class AioTests(NodeCase):
         lost = []
         asyncio.run(test())
         self.assertEqual((lost, self.flushLoggedErrors()), ([1], []))
+
+
+class ProgressTests(NodeCase):
+    def test_a_task_that_awaits_nothing_else_learns_of_its_cancellation(self):
+        async def main():
+            async with aio.Client(self.node.peers) as kv:
+                jobs = kv.queue("q")
+                await jobs.put("")
+                async with jobs.take(cancel=False) as job:
+                    await job.progress("first")
+                    await jobs.cancel(job.id)
+                    time.sleep(0.1)
+                    reached.append("second")
+                    await job.progress("second")
+                    reached.append("end")
+
+        reached = []
+        self.patch(progress, "PROGRESS_PAUSE_SECONDS", 0.1)
+        self.assertRaises(LockLost, asyncio.run, main())
+        self.assertEqual(reached, ["second"])

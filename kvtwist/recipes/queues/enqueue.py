@@ -74,17 +74,19 @@ class _NewJob:
         source, seconds = self.source, self.delay_seconds
         due_at = 0.0 if self.wanted._due_seconds is None else due_seconds(self.place)
         note = Note(put_at=source.seconds(), due_at=due_at) if seconds else None
-        alone = []
+        trace_note = []
         if with_trace and self.span is not None and self.span.context[0]:
             parent, state = self.span.context
             traced = (note or Note(put_at=source.seconds()))._replace(
                 traceparent=parent, tracestate=state
             )
             if note is None:  # with a TTL, because release 0.3.0 would leave it behind
-                alone = [Put(source.layout.key(self.place, NOTE), traced.encoded(), HINT_SECONDS)]
+                trace_note = [
+                    Put(source.layout.key(self.place, NOTE), traced.encoded(), HINT_SECONDS)
+                ]
             else:
                 note = traced
-        entering = [*source.layout.enter(self.place, note, seconds), *alone]
+        entering = [*source.layout.enter(self.place, note, seconds), *trace_note]
         return _whole([Put(self.data, self.wanted.value), *entering])
 
     def hints(self) -> list[Put]:

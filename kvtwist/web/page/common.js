@@ -10,9 +10,9 @@ async function post(path, fields, signal) {
   try {
     const reply = await fetch(path, { method: "POST", headers, body: JSON.stringify(fields), signal });
     const text = await reply.text();
-    return reply.ok ? { answer: text && JSON.parse(text) } : { trouble: text || reply.statusText };
+    return reply.ok ? { answer: text && JSON.parse(text) } : { trouble: text || reply.statusText, isRefused: reply.status < 500 };
   } catch {
-    return { trouble: "The server does not answer." };
+    return { trouble: "The server does not answer. Check that kvcli still runs." };
   }
 }
 

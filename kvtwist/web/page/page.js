@@ -317,7 +317,6 @@ function choose(event) {
 }
 for (const id of ["ring", "partitions"]) byId(id).onpointerover = byId(id).onpointerleave = choose;
 
-/* The browser's setting decides about light and dark, until the button is pressed. */
 byId("open-queues").onclick = () => window.open(`queue-dashboard${location.hash}`, "_blank", "noopener");
 
 /* -- Begin ----------------------------------------------------------------------------------------------- */

@@ -35,7 +35,7 @@ const WARNINGS = {
     title: "Failing",
     facts: queue => [
       queue.dead && `${countOf(queue, "dead")} dead letter${queue.dead > 1 ? "s" : ""}`,
-      queue.retrying && `${counted(queue.retrying, "job")} retrying, after up to ${counted(queue.failures_max, "failure")}`,
+      queue.retrying && `${counted(queue.retrying, "job")} retrying after ${queue.retrying > 1 && queue.failures_max > 1 ? "up to " : ""}${counted(queue.failures_max, "failure")}`,
       !queue.dead && !queue.retrying && "most attempts have failed"],
     state: queue => (queue.dead ? "dead" : queue.delayed ? "delayed" : ""),
   },

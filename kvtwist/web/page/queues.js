@@ -60,19 +60,20 @@ function reveal(...choice) {
 
 async function change(what, job) {
   const name = `the job ${job.id.text}`;
-  if (what === "cancel" && !confirm(`Cancel ${name}? This deletes it.`)) return;
+  const caveat = job.state === "running" ? " A handler on a thread may run on." : "";
+  if (what === "cancel" && !confirm(`Cancel ${name}? This deletes it.${caveat}`)) return;
   draw(byId("outcome"), "Sending…");
-  const { answer, trouble } = await post(what, { address: chosen.address, id: job.exact_id }, AbortSignal.timeout(REQUEST_MS_MAX));
+  const { answer, trouble, isRefused } = await post(what, { address: chosen.address, id: job.exact_id }, AbortSignal.timeout(REQUEST_MS_MAX));
   const [done, why] = what === "retry" ? ["Retried", "is no longer dead or delayed"] : ["Cancelled", "no longer exists"];
   draw(byId("outcome"), trouble
-    ? element("span", { class: "error" }, `The request to ${what} ${name} was not confirmed: ${trouble}`)
+    ? element("span", { class: "error" }, `The request to ${what} ${name} was ${isRefused ? "refused" : "not confirmed"}: ${trouble}`)
     : answer.changed ? `${done} ${name}.` : `Nothing changed, because ${name} ${why}.`);
   refresh();
 }
 
 /* Returns the level, the sentence and the details. */
 function headline(isStale) {
-  if (overview.trouble) return ["bad", "The queues cannot be read.", overview.trouble];
+  if (overview.trouble) return ["bad", "The queues cannot be read. The page keeps trying.", overview.trouble];
   if (!overview.answer) return ["info", "Reading the queues…", ""];
   if (isStale) return ["warn", "Waiting for an answer.", `The figures below are ${overview.age} old.`];
   const { queues } = overview.answer;

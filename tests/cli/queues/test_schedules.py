@@ -24,7 +24,7 @@ class ScheduleTests(QueueCommandCase):
     def test_skipped_times(self):
         self.assertNotIn("SKIPPED", self.kvcli("schedules")[1])
         repeating = self.jobs.repeat("slow", 1, overlap=False)
-        self.cluster.run(4)
+        self.cluster.run(4.5)  # midway between two times
         repeating.cancel()
         (found,) = self.objects("schedules", "q")
         self.assertEqual((found["skipped"], found["skipped_at"] - found["fired_at"]), (3, 3))

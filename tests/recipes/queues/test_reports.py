@@ -24,6 +24,8 @@ class ProgressTests(QueueCase):
             await self.sleep(5)
             self.assertEqual((await self.shown(), len(writes)), ("249", 4))
             self.assertRaises(TypeError, job.progress, 7)
+            await job.done()
+            await job.progress("done")
         self.assertEqual(await self.contents(), {})
 
     @simulated

@@ -64,7 +64,7 @@ class Attempt:
     error_type = ""
     is_put_back = False
     _progress: ProgressWriter | None = None
-    _has_ended = False
+    _is_span_over = _is_given_up = False
 
     def __init__(self, source: Source, place: bytes, note: Note) -> None:
         self.source = source
@@ -116,8 +116,15 @@ class Attempt:
                 sender,
             )
 
+    def end_span(self) -> None:
+        if self.span is not None and not self._is_span_over:
+            self._is_span_over = True
+            self.span.end(self.source.kv.links.log, self.error_type)
+
     def progress(self, text: str) -> Deferred[None]:
         """An outage is no error, and holds up the program only for a moment."""
+        if self.state is State.LEFT and not self._is_given_up:
+            return succeed(None)  # the program has finished the job itself
         if self._progress is None:
             key = self.source.layout.progress(id_of(self.place))
             self._progress = ProgressWriter(self.claim, key, self._progress_refused)
@@ -169,11 +176,10 @@ class Attempt:
             self.fire(Event.GIVE_UP)
             return failure if action is Action.REMOVE or not failure.check(KvtwistError) else None
 
+        self._is_given_up = True
         if event is not Event.RETURN:
             self.error_type = self.error_type or _error_type(event, cause)
-        if self.span is not None and not self._has_ended:
-            self._has_ended = True
-            self.span.end(self.source.kv.links.log, self.error_type)
+        self.end_span()
         action = self.fire(event)
         if action is Action.NOTHING:
             return succeed(None)
@@ -197,7 +203,7 @@ class Attempt:
         if self.state not in (State.WRITING, State.UNFINISHED, State.OVERTAKEN):
             return None
         return self._write_error or RuntimeError(
-            "done, retry or release has raised, or was not awaited"
+            "done, retry or release has raised, or was not awaited (this includes fail)"
         )
 
     def foreseen_move(self, event: Event) -> Move | None:

@@ -42,10 +42,14 @@ class ProgressWriter:
         self._is_idle = True
         self._is_stopped = False
         self._timer: Any = None
+        self._due_seconds = 0.0
 
     def report(self, text: str) -> Deferred[None]:
         """If that starts a write, the result waits for it. A later write repeats one that fails."""
-        self._text = text
+        self._text, timer = text, self._timer
+        if timer is not None and timer.active() and self._claim.kv.seconds() >= self._due_seconds:
+            timer.cancel()  # a handler that awaits nothing else keeps it from firing
+            self._is_idle = True
         return shielded(self._write()) if self._is_idle else succeed(None)
 
     def stop(self) -> None:
@@ -59,6 +63,7 @@ class ProgressWriter:
             if isinstance(result, Failure) and isinstance(result.value, ConditionsFailed):
                 self._on_refusal(result.value)
             if not (self._is_stopped or claim.is_gone or kv.links.is_stopped):
+                self._due_seconds = kv.seconds() + PROGRESS_PAUSE_SECONDS
                 self._timer = kv.reactor.callLater(PROGRESS_PAUSE_SECONDS, self._write)
             if isinstance(result, Failure):
                 result.trap(KvtwistError)

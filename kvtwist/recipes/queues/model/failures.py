@@ -120,9 +120,13 @@ def traceback_text(error: BaseException) -> str:
         error = next(leaves(error))
     if error.__traceback__ is None and error.__cause__ is None:
         return ""
-    text = "".join(format_exception(error))
+    frames = error.__traceback__  # the worker's own come first, and say nothing
+    while frames and frames.tb_frame.f_globals.get("__name__", "").startswith("kvtwist."):
+        frames = frames.tb_next
+    frames = frames or error.__traceback__
+    text = "".join(format_exception(None, error, frames))
     if len(json.dumps(text)) > TRACEBACK_BYTES_MAX and error.__traceback__ is not None:
-        text = "".join(format_exception(error, chain=False))
+        text = "".join(format_exception(None, error, frames, chain=False))
     half = TRACEBACK_BYTES_MAX // 2
     while len(json.dumps(text)) > TRACEBACK_BYTES_MAX:
         half = min(half, len(text) // 2) * 9 // 10

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
@@ -165,7 +166,8 @@ class Scheduler:
         if due is not None:
             id = stored(job_id(name, due))
             operations.append(Enqueue(source.whole, value, id, 0.0, _commit=commit_jobs))
-        await commit_jobs(source.kv, "batch", operations, when, None)
+        # Or all jobs would join the trace that was current at the start.
+        await Context().run(commit_jobs, source.kv, "batch", operations, when, None)
 
     def _now(self) -> tuple[datetime, datetime]:
         """Return the earliest and the latest time that it can be."""

@@ -323,6 +323,7 @@ class Worker:
         return ending, running.is_thread and not returned.called
 
     async def _finish(self, attempt: Attempt, slot: Slot) -> Attempt | None:
+        attempt.end_span()
         following = None
         if not self._is_stopping and slot.is_ready:
             claiming = Deferred.fromCoroutine(next_job_after(attempt, self._options.ttl_seconds))
