@@ -291,6 +291,8 @@ end_of_job("Job.done", lambda t, job: job.done(Increment(t.far)), 0)
 end_of_job("Job.retry", lambda _, job: job.retry(), 1)
 end_of_job("Job.give_back", lambda _, job: job.give_back(), 1)
 end_of_job("Job.release", lambda _, job: job.release(1), 1)
+end_of_job("Job.fail", lambda _, job: job.fail("no"), 0)
+end_of_job("Job.progress", lambda _, job: job.progress("half").addCallback(lambda _: job.done()), 0)
 
 
 @row("Acquisition.abandon")
@@ -326,6 +328,7 @@ on_a_queue("Queue.retry", lambda jobs: jobs.retry("delayed"), bool)
 on_a_queue("Queue.retry_all", lambda jobs: jobs.retry_all(), lambda count: count == 1)
 on_a_queue("Queue.cancel", lambda jobs: jobs.cancel("dead"), bool)
 on_a_queue("Queue.schedules", lambda jobs: jobs.schedules(), lambda found: found == [])
+on_a_queue("Queue.workers", lambda jobs: jobs.workers(), lambda found: found == [])
 on_a_queue("Queue.unschedule", lambda jobs: jobs.unschedule("s"), lambda existed: existed is False)
 
 
