@@ -32,6 +32,7 @@ from kvtwist.node.replication.log import compaction
 from kvtwist.node.snapshots import receiver, sender
 from kvtwist.node.snapshots.receiver import IDLE_SECONDS_MAX, INCOMING_MAX
 from kvtwist.node.snapshots.sender import OUTGOING_MAX
+from kvtwist.storage import records as stored_records
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.layout import RECORD
@@ -778,6 +779,7 @@ class TransferTests(SnapshotCase):
         """Entries that wait for the disk when the snapshot arrives are not applied to the new
         state, which contains them."""
         self.patch(applier, "COMMANDS_PER_FETCH", 1)  # so that the disk is busy for long
+        self.patch(stored_records, "UNREAD_MAX", 2)  # two puts go ahead, and the others wait
         transfer = self.offer()
         for number, piece in enumerate(self.stream[:-1]):
             self.piece(transfer, number, piece, False)
@@ -789,6 +791,7 @@ class TransferTests(SnapshotCase):
         replica = self.group.replica(3)
         self.group.run_until(lambda: replica._snapshot_install.is_switching)
         self.assertLess(replica.applied_index, self.index - 1)
+        self.assertTrue(replica.partitions[0].state.records.unread)
         self.assertIn(GROUP, {each.group for each in self.node.replicas._fetching})
         self.append(self.index + 3)
         self.group.run(5.0)

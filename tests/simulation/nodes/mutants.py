@@ -457,6 +457,16 @@ def recent_outlives_a_snapshot(patch: Patch) -> None:
 
 
 @mutant
+def replaced_records_are_not_counted(patch: Patch) -> None:
+    """The size that a put has assumed for the record that it replaces is never corrected."""
+
+    def made(before: Any) -> Any:
+        return lambda self, found: 0 * before(self, found)
+
+    patch.replace(StoredRecords, "add_fetched", made)
+
+
+@mutant
 def wrong_batch_is_committed(patch: Patch) -> None:
     """The end of a commit also counts for requests that came during it."""
 
