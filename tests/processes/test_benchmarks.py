@@ -53,3 +53,12 @@ class BenchmarkTests(SynchronousTestCase):
         )
         self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
         self.assertRegex(output, r"with its guard: [1-9]")
+
+    def test_sharding_counts_the_work_of_each_node(self) -> None:
+        """Of four nodes, three hold the only partition, and its leader does most for a get."""
+        output = self.output_of("sharding.py --nodes 4 --partitions 1 --only get")
+        (row,) = (line.split() for line in output.splitlines() if line.startswith("get "))
+        busiest, _, total, _, sends, syncs = map(float, row[1:7])
+        self.assertTrue(total / 2 < busiest < total, row)
+        self.assertGreater(sends, 0)
+        self.assertEqual(syncs, 0)
