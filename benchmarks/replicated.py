@@ -64,11 +64,12 @@ ROWS = CORE | {
     "million-get": Row("get", 64, keys=1_000_000),
     **{f"{name}-{n}": Row(name, n) for n in (1, 64) for name in ("batch", "local", "across")},
     "hot-64": Row("hot", 64),
+    "sale-64": Row("sale", 64),
     "hot-blocking": Row("hot", 1, clients=16),
     "read-64": Row("read", 64),
     "scan-8": Row("scan", 8),
 }
-LAYOUT_ROWS = ("put-1", "put-64", "get-64", "blocking", "across-64", "hot-64", "read-64", "scan-8")
+LAYOUT_ROWS = ("put-1", "put-64", "get-64", "blocking", "across-64", "sale-64", "read-64", "scan-8")
 
 
 class Series(NamedTuple):

@@ -5,8 +5,9 @@ IN_FLIGHT SECONDS``, and answer with a `Sample`. An operation is ``put``, ``get`
 gets), or ``fill``, which puts every key once. A get that finds no value fails.
 
 Three more put two keys atomically: ``batch`` and ``local`` (a transaction) with one hash tag, and
-``across`` in two partitions. ``hot`` is ``across`` with the same two keys each time. For etcd, all
-are one ``Txn``. ``read`` gets ten keys atomically, and ``scan`` lists 100.
+``across`` in two partitions. ``hot`` is ``across`` with the same two keys each time. ``sale`` is
+``hot`` with a third, random key: it only puts, because etcd has no increment. For etcd, all are one
+``Txn``. ``read`` gets ten keys atomically, and ``scan`` lists 100.
 
 Only for nodes: ``shared`` waits until the partitions share a Raft log. ``switch`` changes to the
 other layout, and puts until SECONDS after that is done.

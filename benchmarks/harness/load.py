@@ -66,7 +66,7 @@ def random_numbers(keys: int, seconds: float) -> Iterator[int]:
 async def pair_writer(
     client: Client, operation: str, keys: int, value: bytes
 ) -> Callable[[int], Awaitable[object]]:
-    """A call that puts the key with a number, and another one."""
+    """A call that puts the key with a number, and one or two others."""
     count = (await client.topology()).settings.partitions
     # A cluster with one partition gets the same pairs as one with the default.
     partition_of = partial(ring.partition_of, partitions=count if count > 1 else PARTITIONS_DEFAULT)
@@ -75,11 +75,13 @@ async def pair_writer(
     def pair(number: int) -> tuple[Put, Put]:
         key = KEY_FORMAT % number
         other = b"{%s}" % key
-        while operation in ("across", "hot") and partition_of(other) == partition_of(key):
+        while operation in ("across", "hot", "sale") and partition_of(other) == partition_of(key):
             other = KEY_FORMAT % int(random() * keys)
         return Put(key, value), Put(other, value)
 
     hot = pair(0)
+    if operation == "sale":
+        return lambda number: write(*hot, Put(KEY_FORMAT % number, value))
     return lambda number: write(*(hot if operation == "hot" else pair(number)))
 
 
@@ -125,7 +127,7 @@ async def answer(
     if operation == "fill":
         is_gateway = bool((await client.topology()).engine)
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))
-    if operation in ("batch", "local", "across", "hot"):
+    if operation in ("batch", "local", "across", "hot", "sale"):
         pair = await pair_writer(client, operation, keys, value)
         return await measure(pair, random_numbers(keys, float(seconds)), int(in_flight))
     put_share = {"put": 1.0, "get": 0.0, "mix": MIX_PUT_SHARE}[operation]

@@ -72,6 +72,8 @@ func main() {
 			next = during(seconds, pairs(client, keys, value))
 		case "hot":
 			next = during(seconds, pairs(client, 2, value))
+		case "sale":
+			next = during(seconds, sales(client, keys, value))
 		case "read":
 			next = during(seconds, reads(client, keys))
 		case "scan":
@@ -149,6 +151,16 @@ func pairs(client *clientv3.Client, keys int, value string) call {
 		second := (first + 1 + rand.Intn(keys-1)) % keys
 		puts := []clientv3.Op{clientv3.OpPut(key(first), value), clientv3.OpPut(key(second), value)}
 		_, err := client.Txn(within).Then(puts...).Commit()
+		return err
+	}
+}
+
+// sales puts the first two keys and a random other one in one transaction.
+func sales(client *clientv3.Client, keys int, value string) call {
+	first, second := clientv3.OpPut(key(0), value), clientv3.OpPut(key(1), value)
+	return func(within context.Context) error {
+		own := clientv3.OpPut(key(2+rand.Intn(keys-2)), value)
+		_, err := client.Txn(within).Then(first, second, own).Commit()
 		return err
 	}
 }
