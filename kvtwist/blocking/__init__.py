@@ -22,7 +22,6 @@ from kvtwist.api.operations import checked_bytes
 from kvtwist.blocking import calls
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
-from kvtwist.blocking.direct_calls import direct
 from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
 from kvtwist.client import (
@@ -238,8 +237,8 @@ class Client(LoopClient, _view.HasTypedViews):
 
     _log = thread_log
 
-    get = direct(blocked(TwistedClient.get))
-    put = direct(blocked(TwistedClient.put))
+    get = blocked(TwistedClient.get)
+    put = blocked(TwistedClient.put)
     delete = blocked(TwistedClient.delete)
     touch = blocked(TwistedClient.touch)
     add = blocked(TwistedClient.add)

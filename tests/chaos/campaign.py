@@ -19,7 +19,6 @@ from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.core.ring import partition_of
 from tests.chaos import evidence
-from tests.chaos.blocking import BlockingWorker
 from tests.chaos.cluster import Cluster
 from tests.chaos.faults import Faults, Happened
 from tests.chaos.load import History, Keys, Worker, read_all
@@ -118,14 +117,7 @@ class Campaign(ABC):
         """Run load and faults, wait for the recovery, read everything again, and stop all nodes."""
         plan = self._plan
         await self._begin()
-        workers: list[Worker | BlockingWorker] = [
-            self._worker(number) for number in range(1, plan.clients + 1)
-        ]
-        random = Random(f"blocking client {plan.seed}")
-        blocking = BlockingWorker(
-            self._reactor, self._cluster.peers, self._keys, self.history, random
-        )
-        workers.append(blocking)
+        workers = [self._worker(number) for number in range(1, plan.clients + 1)]
         watch: LoopingCall = LoopingCall(self._look)
         watch.clock = self._reactor
         self._looked = self._clock()
@@ -147,7 +139,6 @@ class Campaign(ABC):
         self._problems += [f"{key!r} could not be read in the end" for key in unread]
         for worker in workers:
             await worker.close()
-        self.report.direct_calls = blocking.counts
         await self._end()
         watch.stop()
         self._cluster.look()
@@ -184,12 +175,7 @@ class Campaign(ABC):
             f"{len(operations):,} operations on {len(self._keys.all)} keys, "
             f"{time.monotonic() - began:.1f} s"
         )
-        unpaced = sum(each.is_answered for each in operations) - self._answers()
-        report.too_little = too_little(
-            report, plan.schedule, operations, plan.answers_min + unpaced
-        )
-        if not report.direct_calls.get("answered"):
-            report.too_little.append("no direct call was answered")
+        report.too_little = too_little(report, plan.schedule, operations, plan.answers_min)
         return report
 
     def keep(self, directory: Path) -> None:
@@ -221,9 +207,7 @@ class Campaign(ABC):
         return self._faults.happened
 
     def _answers(self) -> int:
-        """Return how many the paced clients have got. `Plan.answers_min` is for these."""
-        operations = self.history.recorder.operations()
-        return sum(each.is_answered and each.client != "blocking" for each in operations)
+        return sum(each.is_answered for each in self.history.recorder.operations())
 
     def _has_enough(self) -> bool:
         return self._answers() >= self._plan.answers_min

@@ -64,7 +64,6 @@ class Report:
     answered_per_second: float = 0.0
     errors: dict[str, int] = field(default_factory=dict)
     visit_errors: dict[str, int] = field(default_factory=dict)
-    direct_calls: dict[str, int] = field(default_factory=dict)
     error_examples: dict[str, str] = field(default_factory=dict)
     faults: dict[str, int] = field(default_factory=dict)
     skipped: dict[str, int] = field(default_factory=dict)
@@ -122,7 +121,6 @@ class Report:
             *self._told(self.errors),
             "visitors were told:" if self.visit_errors else "visitors were told of no error",
             *self._told(self.visit_errors),
-            *(f"direct calls {how}: {count:,}" for how, count in self.direct_calls.items()),
             f"faults: {sum(self.faults.values())}",
             *(f"  {count:>6,} {name}" for name, count in sorted(self.faults.items())),
             *(f"  {count:>6,} skipped: {name}" for name, count in sorted(self.skipped.items())),

@@ -11,8 +11,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -23,20 +22,8 @@ from kvtwist.kv.log import write_record
 
 _Result = TypeVar("_Result")
 
-FORKED = "the process was forked during this call: the parent has its result"
 _START_SECONDS = 2.0
 _WAKE_SECONDS = 1.0
-_CONTENDED_SECONDS = 1.0
-"""After a borrower has delayed another call, the thread lends nothing for so long."""
-
-
-class Borrower(Protocol):
-    """Uses the sockets of a `LoopThread` while that sleeps: `kvtwist.blocking.direct_calls`."""
-
-    busy: threading.Lock
-
-    def take_over(self) -> None:
-        """Called on the thread when it wakes, before it runs anything else."""
 
 
 class LoopThread:
@@ -48,9 +35,6 @@ class LoopThread:
 
     The deadlines of calls are timers on the thread. So no call waits once the thread is gone: after
     a fork, after an error, or while Python exits.
-
-    :ivar is_lending: whether the thread sleeps in `epoll`, and accepts a `Borrower`.
-    :ivar borrowers: has at most one. It is a dictionary because ``setdefault`` is atomic.
     """
 
     def __init__(self) -> None:
@@ -61,28 +45,6 @@ class LoopThread:
         self._is_inherited = self._has_ended = False
         self._why_ended = "the client's thread has ended with an error: see standard error"
         self._waiting: set[threading.Lock] = set()
-        self.epoll: Any = None
-        self.is_lending = False
-        self.borrowers: dict[None, Borrower] = {}
-        self._contended_until = 0.0
-
-    def lend(self, borrower: Borrower) -> bool:
-        """Register *borrower*, unless there is one. It may begin if the thread then `is_idle`."""
-        is_other_thread = threading.get_ident() != self._number
-        return is_other_thread and self.borrowers.setdefault(None, borrower) is borrower
-
-    @property
-    def is_idle(self) -> bool:
-        return self.is_lending and not self._has_work()
-
-    def _has_work(self) -> bool:
-        return bool(cast("Any", self._loop)._ready)
-
-    def _take_back(self) -> None:
-        if borrower := self.borrowers.get(None):
-            if self._has_work() and borrower.busy.locked():
-                self._contended_until = monotonic() + _CONTENDED_SECONDS
-            borrower.take_over()
 
     @property
     def is_inherited(self) -> bool:
@@ -130,7 +92,9 @@ class LoopThread:
             # Python notices a Ctrl-C that arrives just before the wait only when this one ends.
             while not (self._has_ended or done.acquire(timeout=_WAKE_SECONDS)):
                 if self.is_inherited:  # a signal handler or another greenlet has forked
-                    raise OutcomeUnknown(FORKED)
+                    raise OutcomeUnknown(
+                        "the process was forked during this call: the parent has its result"
+                    )
         except BaseException:  # Ctrl-C
             if not self.is_inherited:
                 loop.call_soon_threadsafe(lambda: running[0].cancel() if running else None)
@@ -205,21 +169,11 @@ class LoopThread:
             """Made only now, because gevent replaces its base class."""
 
             def select(self, timeout: float | None = None) -> Any:
-                if timeout != 0 and thread.epoll:
-                    thread.is_lending = monotonic() >= thread._contended_until
-                try:
-                    events = super().select(timeout)
-                finally:
-                    thread.is_lending = False
+                events = super().select(timeout)
                 if thread.is_inherited:
                     threading.Event().wait()
                 if timeout and not events and hasattr(self, "fileno"):
                     os.fstat(self.fileno())  # no timer may use descriptors that the host has closed
-                if thread.borrowers:
-                    thread._take_back()
                 return events
 
-        selector: Any = Selector()
-        if selectors.DefaultSelector.__name__ == "EpollSelector":
-            self.epoll = selector._selector  # others ignore changes during a wait
-        return cast("selectors.BaseSelector", selector)
+        return Selector()

@@ -151,11 +151,6 @@ class Window:
     def is_idle(self) -> bool:
         return not (self.in_flight or self.retrying or self._waiting)
 
-    @property
-    def is_calm(self) -> bool:
-        """Whether the window is idle, and would learn nothing from a prompt answer."""
-        return self._calm_seconds > 0 and self.is_idle
-
     def try_enter(self, weight: int) -> bool:
         """Take a place if one is free. Otherwise `wait` for it."""
         in_flight = self.in_flight
