@@ -449,7 +449,7 @@ class ReplicaHost:
         ):
             return None
         self._snapshot_receiver.end(groups)
-        assert not any(each.applier.unread() for each in replicas), "a seal waits for them"
+        assert not any(each.applier.unread() for each in replicas), "a sealed state is exact"
         await self.replicas.sync()
         if any(each.stop_reason for each in replicas):
             return None
