@@ -11,8 +11,8 @@ it, so the calls get the results that they would get one after the other.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
    one that does not join the calls that wait sends them first.
 5. **A call's own keys fail no other call.** A commit with such keys is a `SingleAttempt`. If that
-   fails, its calls and those that wait for it are sent separately. A probe before the commit would
-   break rule 4, and miss a partition that fails after it.
+   fails, its calls and those that wait for it are divided into smaller commits, in which rule 4
+   no longer holds. A probe would always break that rule, and miss a partition that fails after it.
 6. **An outage delays only the first commits.** The partitions of their own keys are *suspect* until
    a transaction succeeds there. Meanwhile a call with an own key in one of them does not share.
 """
@@ -44,8 +44,11 @@ DEADLINE_STEP_SECONDS: Final = 0.05
 TIMEOUT_SECONDS_MIN: Final = 1.0
 """A step would be too large a part of a shorter timeout."""
 
-Send: TypeAlias = Callable[[bytes, Sequence[Operation], float | None, bool], Deferred[Any]]
-"""Commits operations at the coordinator of a key by a deadline, in a single attempt or not."""
+Send: TypeAlias = Callable[
+    [bytes, Sequence[Operation], float | None, bool, Aborted | None], Deferred[Any]
+]
+"""Commits operations at the coordinator of a key by a deadline, in a single attempt or not.
+The error is that of an earlier commit with these operations."""
 
 
 class _Queue(NamedTuple):
@@ -63,6 +66,7 @@ class _Call(Call):
         "kvcli status for an outage"
     )
     has_waited = False
+    aborted: Aborted | None = None
     own_keys: frozenset[bytes]
     alone: Deferred[Any] | None = None
 
@@ -81,7 +85,7 @@ class _Call(Call):
     def send_alone(self) -> None:
         """Send the call as if it had never shared a commit."""
         if not self.done.called:
-            self.alone = self.send(self.home, self.operations, self.deadline, False)
+            self.alone = self.send(self.home, self.operations, self.deadline, False, self.aborted)
             self.alone.addBoth(self.end)
 
     def end(self, result: object) -> None:
@@ -136,7 +140,7 @@ class HotTransactions(GroupCommit[_Call]):
                 return self.run(call).addBoth(self._ended, keys)
         if self._queue_of:
             self.send_waiting(keys)
-        return send(trace.key, operations, None, False).addBoth(self._ended, keys)
+        return send(trace.key, operations, None, False, None).addBoth(self._ended, keys)
 
     def _queue_for(self, call: _Call, hot: frozenset[bytes]) -> _Queue:
         """Choose the queue. A key that only some calls have, like a customer's, counts as own."""
@@ -195,10 +199,18 @@ class HotTransactions(GroupCommit[_Call]):
             await self.pause(0)
             return
         operations = tuple([each for call in calls for each in call.operations])
-        home, is_single = sender.trace.key, any(each.own_keys for each in calls)
+        # Own keys can delay the other calls in this batch, and those that wait for its keys.
+        home, is_single_attempt = (
+            sender.trace.key,
+            _is_mixed(calls) or bool(sender.own_keys and batch.keys),
+        )
         try:
             results = iter(
-                await batch.send(lambda end: sender.send(home, operations, end, is_single))
+                await batch.send(
+                    lambda end: sender.send(
+                        home, operations, end, is_single_attempt, sender.aborted
+                    )
+                )
             )
         except Exception:
             self._split_or_fail(batch, Failure())
@@ -207,7 +219,7 @@ class HotTransactions(GroupCommit[_Call]):
         batch.end([tuple(islice(results, len(call.operations))) for call in calls])
 
     def _split_or_fail(self, batch: _Batch, failure: Failure) -> None:
-        """Send the calls of a failed commit separately and in order, if one may be the cause."""
+        """Divide the calls of a failed commit, if one of them may be the cause."""
         calls, batch.calls = batch.calls, []
         may_succeed = isinstance(failure.value, NotDone) and len(calls) > 1
         if failure.check(Unavailable):  # the next commits would only lose more time
@@ -216,11 +228,45 @@ class HotTransactions(GroupCommit[_Call]):
             calls[0].trace.blame(calls[0].all_keys)
             may_succeed = isinstance(failure.value, Aborted)
         _share_trace(calls)
-        for each in calls:
-            if may_succeed:
-                each.send_alone()
-            else:
+        if not may_succeed:
+            for each in calls:
                 each.end(failure)
+            return
+        aborted = failure.value if isinstance(failure.value, Aborted) else None
+        for each in calls:
+            each.aborted = aborted
+        for part in self._divided(calls, aborted is not None):
+            if len(part := [each for each in part if not each.done.called]) > 1:
+                self._start(part, ())
+            elif part:
+                part[0].send_alone()
+
+    def _divided(self, calls: list[_Call], is_aborted: bool) -> list[list[_Call]]:
+        """Keep calls together if they are likely to succeed: hundreds alone would take too long."""
+        if is_aborted:  # a partition is down, or else a key is locked
+            partitions = [frozenset(self._partitions_of(each.own_keys)) for each in calls]
+            own_keys = [each.own_keys for each in calls]
+            return _grouped(calls, partitions if len({*partitions}) > 1 else own_keys)
+        half = len(calls) // 2
+        return [calls[:half], calls[half:]] if _is_mixed(calls) else [[each] for each in calls]
+
+
+def _is_mixed(calls: Sequence[_Call]) -> bool:
+    return any(each.own_keys != calls[0].own_keys for each in calls)
+
+
+def _grouped(calls: list[_Call], labels: Sequence[object]) -> list[list[_Call]]:
+    """Return commits whose calls have the same label, within the limits of a shared commit."""
+    parts: list[list[_Call]] = []
+    latest: dict[object, tuple[list[_Call], float]] = {}
+    for call, label in zip(calls, labels, strict=True):
+        part, share = latest.get(label, ([], inf))
+        if share + call.share > 1:
+            part, share = [], 0.0
+            parts.append(part)
+        part.append(call)
+        latest[label] = part, share + call.share
+    return parts
 
 
 def home_of(operations: Sequence[Operation], conditions: Sequence[VersionCondition]) -> bytes:

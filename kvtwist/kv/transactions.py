@@ -34,7 +34,7 @@ from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, work_seconds
 from kvtwist.kv.sending.sessions import WriteAttempts
 from kvtwist.kv.sending.tracing import Trace
-from kvtwist.kv.single_attempt import ATTEMPT_PART, SingleAttempt
+from kvtwist.kv.single_attempt import ATTEMPT_PART, Aborted, SingleAttempt
 from kvtwist.kv.view import View
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
@@ -52,13 +52,15 @@ class Transaction:
 
     :ivar trace: gets the key that routes the request.
     :ivar deadline: that of a call which has begun earlier.
-    :ivar is_single: whether the next request is a `SingleAttempt`.
+    :ivar is_single_attempt: whether the next request is a `SingleAttempt`.
+    :ivar aborted: makes the next request a retry, which does not wait for its window again.
     """
 
     view: View
     trace: Trace
     deadline: float | None = None
-    is_single: bool = False
+    is_single_attempt: bool = False
+    aborted: Aborted | None = None
 
     def batch(
         self, operations: Sequence[Operation], when: Iterable[Condition], fence: Condition | None
@@ -104,7 +106,7 @@ class Transaction:
             sending = Deferred.fromCoroutine(self._read(arguments, self.deadline))
         elif conditions or self.deadline is not None:
             self.view.hot_transactions.send_waiting([each.key for each in (*parts, *conditions)])
-            sending = self._write(arguments, home, parts, self.deadline, is_single=False)
+            sending = self._write(arguments, home, parts, self.deadline, is_single_attempt=False)
         else:
             write, seconds = partial(self._write, arguments), self.view.timeout_seconds
             sending = self.view.hot_transactions.commit(parts, write, self.trace, seconds)
@@ -153,10 +155,11 @@ class Transaction:
         home: bytes,
         operations: Sequence[log.Operation],
         deadline: float | None,
-        is_single: bool,
+        is_single_attempt: bool,
+        aborted: Aborted | None = None,
     ) -> Deferred[Any]:
         """Commit *operations*, which may include those of other calls with the same hot keys."""
-        self.trace.key, self.is_single = home, is_single
+        self.trace.key, self.is_single_attempt, self.aborted = home, is_single_attempt, aborted
         sending = self._send(arguments | {"key": home, "operations": operations}, deadline)
         return sending.addCallback(_without_new_versions, operations)
 
@@ -164,7 +167,7 @@ class Transaction:
         runner, seconds = self.view.runner, self.view.timeout_seconds
         end = runner.seconds() + seconds if deadline is None else deadline
         attempts = WriteAttempts(runner.sessions)
-        kind = SingleAttempt if self.is_single else Request
+        kind = SingleAttempt if self.is_single_attempt else Request
         request = kind(runner, commands.Transaction, arguments, end, seconds, attempts)
         conditions, operations = arguments["conditions"], arguments["operations"]
         key_count = len(conditions) + len(operations)
@@ -172,7 +175,8 @@ class Transaction:
         if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
             first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
             request.work_seconds += max(0.0, first_seconds - ATTEMPT_SECONDS)
-        if self.is_single:
+        request.last_error = self.aborted
+        if self.is_single_attempt:
             seconds_max = ATTEMPT_PART * (end - runner.seconds())
             request.work_seconds = min(request.work_seconds, seconds_max - ATTEMPT_SECONDS)
         self.trace.follow(request)

@@ -108,7 +108,13 @@ class SharingTests(SaleCase):
         for own, error in ((Increment("text"), NotANumber), (Put("k" * 9000, ""), TooLarge)):
             self.sent.clear()
             self.assert_sold([self.sell(own if n == 4 else None) for n in range(8)], {4: error})
-            self.assertEqual(self.sent, [3, 21, *[3] * 7])
+            self.assertEqual(self.sent, [3, 21, 9, 12, 6, 6, 3, 3])
+
+    def test_the_others_keep_sharing_after_a_refusal(self):
+        """Separately, most of them would run out of time."""
+        self.put("text", "text")
+        calls = [self.sell(Increment("text") if n == 4 else None, 1) for n in range(128)]
+        self.assert_sold(calls, {4: NotANumber})
 
     def test_a_cancelled_call_fails_alone(self):
         calls = [self.sell() for _ in range(8)]
@@ -128,6 +134,10 @@ class SharingTests(SaleCase):
         own = [Put(self.c, "") if n == 7 else self.order(self.b) for n in range(8)]
         self.assert_sold([*map(self.sell, own)], {7: KeyLocked})
         self.assertIn(21, self.sent)
+        self.client = self.cluster.client()
+        self.put(self.a, "0")
+        own = [Put(self.c if n == 4 else f"{{{self.b}}}", "") for n in range(500)]
+        self.assert_sold([*map(self.sell, own)], {4: KeyLocked})
 
 
 class SharedLogTests(SaleCase):
@@ -172,7 +182,7 @@ class OutageTests(SaleCase):
 
     def test_a_dead_partition_fails_only_its_own_calls(self):
         self.cluster.crash(3)
-        for callers, dead, seconds in ((8, [3], 5), (8, [0, 1], 1), (256, [9, 99, 199], 5)):
+        for callers, dead, seconds in ((8, [3], 5), (8, [0, 1], 1), (256, [9, 99, 199], 2)):
             self.client = self.cluster.client()  # it suspects no partition
             self.put(self.a, "0")
             calls = self.sell_with_dead(callers, dead, seconds)
@@ -224,7 +234,7 @@ class OutageTests(SaleCase):
         self.restart(3)
         self.cluster.run(5)
         self.assert_sold(calls, {2: CancelledError})
-        self.assertEqual(self.sent, [3, 9, 3, 3, 3])
+        self.assertEqual(self.sent, [3, 9, 6, 3])
 
     def test_a_lost_answer_beside_a_dead_partition(self):
         self.cluster.crash(3)
@@ -252,6 +262,6 @@ class OutageTests(SaleCase):
         self.patch(Route, "send", send)
         calls = [self.sell() for _ in range(8)]
         self.cluster.run(1.8)
-        self.assertEqual(self.sent, [3, 21, *[3] * 7])
+        self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], 21))
         late.callback(None)
         self.assert_sold(calls)
