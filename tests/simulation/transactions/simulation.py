@@ -79,9 +79,22 @@ class TransactionSimulation(Simulation):
         if self.network.counts["packets held up"]:
             # TCP may still deliver a write whose outcome is unknown, which then has its whole time.
             self._run_for(4 * REPEAT_SECONDS + max(self.plan.timeouts_seconds))
+        self._must_expire()
         self._must_converge()
         self._must_end_transactions()
         self._judge([])
+
+    def _must_expire(self) -> None:
+        """The watcher is compared with one scan, after which no key of a bank may still expire."""
+
+        def expiring() -> list[bytes]:
+            states = [
+                p.state for _, each in self._replicas() if each.leads for p in each.partitions
+            ]
+            return [k for e in states for k in e.records._expiries if k.startswith(b"bank/")]
+
+        if not self._run_until(lambda: not expiring(), RECOVERY_SECONDS):
+            raise Violation("keys_are_served_and_expire", f"{expiring()} have not expired")
 
     def _must_end_transactions(self) -> None:
         if not self._run_until(lambda: not any(self._open()), RECOVERY_SECONDS):

@@ -11,6 +11,9 @@ class SimulationTests(RunCase):
     def test_seeds(self) -> None:
         self.assert_sound(SIMULATOR, range(12))
 
+    def test_a_key_that_expires_in_the_last_round(self) -> None:
+        self.assertTrue(SIMULATOR.run(278062171).counts)  # a violation raises
+
     def test_repeatable(self) -> None:
         self.assertEqual(SIMULATOR.run(1).digest, SIMULATOR.run(1).digest)
 
