@@ -68,9 +68,15 @@ class AtomicRead:
             raise many_failed(records, errors)
         return records
 
-    async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
-        """One round: each key at a moment of its own, and maybe without its value."""
-        deadline = self.runner.seconds() + seconds
+    async def observe(
+        self, keys: Sequence[bytes], seconds: float, deadline: float | None = None
+    ) -> Observations:
+        """One round: each key at a moment of its own, and maybe without its value.
+
+        :param deadline: that of a call whose *seconds* have begun earlier.
+        """
+        if deadline is None:
+            deadline = self.runner.seconds() + seconds
         only = Round(self.runner, self.trace, keys, (), None, deadline, {})
         await only.run()
         _raise_any(only.final_errors(seconds))

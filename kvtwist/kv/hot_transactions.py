@@ -1,34 +1,42 @@
-"""Lets one client's transactions on the same keys share a commit.
+"""Lets one client's transactions on the same hot keys share a commit.
 
 Across logs, a key serves one transaction for every two commits. So while a transaction is in
 flight, later ones wait in a `GroupCommit`, and are sent as one. Each operation sees those before
 it, so the calls get the results that they would get one after the other.
 
-1. **Only calls with the same fate share.** They have the same keys, the same coordinator, and
-   nearly the same deadline. So a dead partition or a locked key would fail each of them alone too.
+1. **The calls of a queue have common keys in several logs**, one of which names the coordinator,
+   and nearly the same deadline. Trouble with these keys would fail each call alone too.
 2. **No call waits for one with which it could not share.**
 3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
    one that does not join the calls that wait sends them first.
+5. **A call's own keys fail no other call.** A commit with such keys is a `SingleAttempt`. If that
+   is aborted, its calls and those that wait for it are probed: each queues again when it can read
+   all its keys. After a second abort, each is sent alone. Like any retry, these ignore rule 4.
+6. **An outage delays only the first commits.** A partition is *suspect* from the start of a probe
+   until one succeeds there. A new call with an own key in it is probed before it queues.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.ring import tag
-from kvtwist.core.state.operations import Get, Operation
+from kvtwist.core.state.operations import Get, Increment, Operation, VersionCondition
 from kvtwist.core.state.steps import size_bytes
-from kvtwist.errors import NotDone, Unavailable
+from kvtwist.errors import NotDone, Refused, Unavailable
+from kvtwist.kv.atomic_reads import AtomicRead
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.single_attempt import Aborted
 
 OPERATIONS_MAX: Final = 256
 BYTES_MAX: Final = 1 << 20
@@ -38,10 +46,16 @@ DEADLINE_STEP_SECONDS: Final = 0.05
 TIMEOUT_SECONDS_MIN: Final = 1.0
 """A step would be too large a part of a shorter timeout."""
 
-Send: TypeAlias = Callable[[Sequence[Operation], float | None], Deferred[Any]]
-"""Commits operations by a deadline, and returns their results."""
-_Queue: TypeAlias = tuple[frozenset[bytes], bytes, float]
-"""What the calls of a shared commit have in common: keys, coordinator, and step of the deadline."""
+Send: TypeAlias = Callable[[bytes, Sequence[Operation], float | None, bool], Deferred[Any]]
+"""Commits operations at the coordinator of a key by a deadline, in a single attempt or not."""
+
+
+class _Queue(NamedTuple):
+    """What the calls of a shared commit have in common. *step* is that of their deadlines."""
+
+    keys: frozenset[bytes]
+    home: bytes
+    step: float
 
 
 class _Call(Call):
@@ -50,18 +64,40 @@ class _Call(Call):
         "with the same keys used up its time. Send fewer at once, raise timeout_seconds, or check "
         "kvcli status for an outage"
     )
-    has_waited = False
+    has_waited = was_aborted = False
+    own_keys: frozenset[bytes]
+    _request: Deferred[Any] | None = None
 
     def __init__(
         self, operations: Sequence[Operation], send: Send, trace: Trace, now: float, seconds: float
     ) -> None:
-        # Naming one key avoids a probe. None is needed, since a batch's calls have the same keys.
+        # Naming one key avoids a probe of every call. Rules 1 and 5 take its place.
         super().__init__([trace.key], now, seconds)
         self.last_start = inf  # the batch ahead ends at the same time, with a better error
         self.operations = operations
+        self.home = trace.key
         self.send = send
         self.trace = trace
         self.share = max(len(operations) / OPERATIONS_MAX, size_bytes((), operations) / BYTES_MAX)
+
+    def wait_for(self, request: Deferred[Any]) -> Deferred[Any]:
+        """Return *request*, which serves only this call, and cancel it if the call ends first."""
+        self._request = request
+        return request.addBoth(self._forget_request)
+
+    def _forget_request(self, result: object) -> object:
+        self._request = None
+        return result
+
+    def send_alone(self) -> Deferred[None]:
+        """Send the call as if it had never shared a commit."""
+        sending = self.send(self.home, self.operations, self.deadline, False)
+        return self.wait_for(sending).addBoth(self.end)
+
+    def end(self, result: object) -> None:
+        if self._request is not None:
+            self._request.cancel()
+        super().end(result)
 
 
 class _Batch(Batch[_Call]):
@@ -76,48 +112,73 @@ class _Batch(Batch[_Call]):
 class HotTransactions(GroupCommit[_Call]):
     """The transactions without conditions that one client has pending."""
 
-    def __init__(self, runner: RequestRunner) -> None:
+    def __init__(self, runner: RequestRunner, random: Callable[[], float]) -> None:
         super().__init__(
-            runner.links.timeouts, self._attempt, _no_probe, keys_max=1, batch_type=_Batch
+            runner.links.timeouts, self._attempt, self._read_keys, keys_max=1, batch_type=_Batch
         )
         self.pause = runner.links.pause
         self._maps = runner.leaders.maps
-        self._pending: dict[frozenset[bytes], int] = {}  # the number of calls, by their keys
+        self._pending: dict[bytes, int] = {}  # the number of calls with each key
         self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
+        self._suspect_until: dict[int, float] = {}
+        self._reader = partial(AtomicRead, runner, random)
 
     def commit(
         self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
     ) -> Deferred[Any]:
         """Commit *operations*, whose coordinator is at the key of *trace*.
 
-        The only transaction on its keys bypasses the queues, which cost time.
+        A transaction without hot keys bypasses the queues, which cost time.
         """
-        keys = frozenset([each.key for each in operations])
-        if keys not in self._pending:
-            self._pending[keys] = 1
-            if self._queue_of:
-                self.send_waiting(keys)
-            return send(operations, None).addBoth(self._ended, keys)
-        may_share = seconds >= TIMEOUT_SECONDS_MIN and not any(map(_needs_version, operations))
-        if not (may_share and self._takes_locks(keys)):
+        pending, keys = self._pending, frozenset([each.key for each in operations])
+        hot = frozenset(pending.keys() & keys)
+        for key in keys:
+            pending[key] = pending.get(key, 0) + 1
+        may_share = len(hot) > 1 and seconds >= TIMEOUT_SECONDS_MIN and self._takes_locks(hot)
+        if may_share and not any(map(_needs_version, operations)):
+            call = _Call(operations, send, trace, self.seconds(), seconds)
+            queue = self._queue_for(call, hot)
+            call.keys, call.all_keys, call.own_keys = [queue], [queue.home], keys - queue.keys
+            if not call.own_keys or self._can_abort():
+                trace.key = queue.home
+                self.send_waiting(keys, but=queue)
+                self._queue_of |= dict.fromkeys(keys, queue)
+                return self.run(call).addBoth(self._ended, keys)
+        if self._queue_of:
             self.send_waiting(keys)
-            return send(operations, None)
-        call = _Call(operations, send, trace, self.seconds(), seconds)
-        step = call.deadline // DEADLINE_STEP_SECONDS if seconds < inf else inf
-        call.keys = [queue := (keys, trace.key, step)]
-        self._pending[keys] += 1
-        if self._queue_of.get(trace.key) != queue:
-            self.send_waiting(keys)
-            self._queue_of |= dict.fromkeys(keys, queue)
-        return self.run(call).addBoth(self._ended, keys)
+        return send(trace.key, operations, None, False).addBoth(self._ended, keys)
 
-    def send_waiting(self, keys: Collection[bytes]) -> None:
+    def enter(self, call: _Call) -> None:
+        until = self._suspect_until
+        if until and any(
+            call.began < until.get(n, -inf) for n in self._partitions_of(call.own_keys)
+        ):
+            self.probe(call)
+        else:
+            super().enter(call)
+
+    def _can_abort(self) -> bool:
+        """Whether the cluster has Raft logs, on whose order a `SingleAttempt` relies."""
+        return self._maps.current is not None and not self._maps.current.engine
+
+    def _queue_for(self, call: _Call, hot: frozenset[bytes]) -> _Queue:
+        """Choose the queue. A key that only some calls have, like a customer's, counts as own."""
+        step = call.deadline // DEADLINE_STEP_SECONDS if call.deadline < inf else inf
+        for queue in dict.fromkeys(map(self._queue_of.get, sorted(hot))):
+            if queue and queue.step == step and queue.keys != hot:
+                common = hot & queue.keys
+                hot = common if self._takes_locks(common) else hot
+        return _Queue(hot, home_of([each for each in call.operations if each.key in hot], ()), step)
+
+    def send_waiting(self, keys: Collection[bytes], but: _Queue | None = None) -> None:
         """Send all calls that wait and have one of *keys*, because another transaction follows.
 
         A call can fail at once, and its caller can then make further ones wait.
+
+        :param but: the queue which that transaction joins.
         """
-        while common := [key for key in keys if key in self._queue_of]:
-            queue = self._close_queue(min(common))
+        while common := [key for key in keys if self._queue_of.get(key, but) != but]:
+            queue = self._queue_of.pop(min(common))
             while waiting := self.queues.waiting([queue]):
                 waiting[0].has_waited = True
                 if (ahead := self.queues.holders.get(queue)) and ahead.batch:
@@ -125,19 +186,17 @@ class HotTransactions(GroupCommit[_Call]):
                 else:
                     self._take(queue)
 
-    def _close_queue(self, key: bytes) -> _Queue:
-        """Forget the queue in which calls with *key* may wait, and return it."""
-        queue = self._queue_of[key]
-        for each in queue[0]:
-            del self._queue_of[each]
-        return queue
-
     def _ended(self, result: Any, keys: frozenset[bytes]) -> Any:
-        if left := self._pending.pop(keys) - 1:
-            self._pending[keys] = left
-        elif self._queue_of and (queue := self._queue_of.get(min(keys))) and queue[0] == keys:
-            self._close_queue(min(keys))
+        for key in keys:
+            if left := self._pending.pop(key) - 1:
+                self._pending[key] = left
+            elif key in self._queue_of:
+                del self._queue_of[key]
         return result
+
+    def _partitions_of(self, keys: frozenset[bytes]) -> set[int]:
+        known = self._maps.current
+        return set() if known is None else {*map(known.partition_of, keys)}
 
     def _takes_locks(self, keys: frozenset[bytes]) -> bool:
         """Whether the keys may be in several logs. Otherwise the nodes batch such transactions."""
@@ -146,7 +205,7 @@ class HotTransactions(GroupCommit[_Call]):
             return len({*map(tag, keys)}) > 1
         if known.is_shared or not known.settings.durable:
             return False
-        return len({*map(known.partition_of, keys)}) > 1
+        return len(self._partitions_of(keys)) > 1
 
     async def _attempt(self, batch: _Batch) -> None:
         calls, sender = batch.calls, batch.calls[0]
@@ -157,29 +216,81 @@ class HotTransactions(GroupCommit[_Call]):
             await self.pause(0)
             return
         operations = tuple([each for call in calls for each in call.operations])
+        # Own keys can delay the other calls in this batch, and those that wait for its keys.
+        is_single_attempt = _is_mixed(calls) or bool(sender.own_keys and batch.keys)
+        (home,) = sender.all_keys
         try:
-            results = iter(await batch.send(lambda deadline: sender.send(operations, deadline)))
-        except Unavailable:  # no single call is the cause, so each would fail alone too
-            failure, sharing = Failure(), [*calls, *self.withdraw(self.queues.waiting(batch.keys))]
-            sender.trace.blame(sender.all_keys)
-            _share_trace(sharing)
-            for each in sharing:
-                each.end(failure)
-            return
-        except Exception as error:
-            _share_trace(calls)
-            if len(calls) == 1 or not isinstance(error, NotDone):
-                raise
-            await _send_apart(calls)
+            sending = batch.send(lambda end: sender.send(home, operations, end, is_single_attempt))
+            results = iter(await sending)
+        except Exception:
+            self._retry_or_fail(batch, Failure())
             return
         _share_trace(calls)
         batch.end([tuple(islice(results, len(call.operations))) for call in calls])
 
+    def _retry_or_fail(self, batch: _Batch, failure: Failure) -> None:
+        """Retry the calls of a failed commit, if only one of them may be the cause."""
+        calls, batch.calls = batch.calls, []
+        if failure.check(Unavailable):  # the next commits would only lose more time
+            calls = [*calls, *self.withdraw(self.queues.waiting(batch.keys))]
+            calls[0].trace.blame(calls[0].all_keys)
+        _share_trace(calls)
+        if failure.check(Aborted):
+            for each in _pending(calls):
+                if each.was_aborted:
+                    each.send_alone()
+                else:
+                    each.was_aborted = True
+                    self.probe(each)
+        elif len(calls) > 1 and failure.check(NotDone) and not failure.check(Unavailable):
+            self._divide(calls)
+        else:
+            for each in calls:
+                each.end(failure)
 
-def _send_apart(calls: Sequence[_Call]) -> Deferred[Any]:
-    """Send the calls of a refused commit as if they had not shared it: all at once, in order."""
-    left = (each for each in calls if not each.done.called)
-    return DeferredList([e.send(e.operations, e.deadline).addBoth(e.end) for e in left])
+    def _divide(self, calls: list[_Call]) -> None:
+        """Send the calls of a refused commit in halves, or alone if all have the same keys."""
+        half = len(calls) // 2
+        for part in [calls[:half], calls[half:]] if _is_mixed(calls) else [[e] for e in calls]:
+            if len(left := [*_pending(part)]) > 1:
+                self._start(left, ())
+            elif left:
+                left[0].send_alone()
+
+    async def _read_keys(self, call: _Call) -> None:
+        """Probe *call*: wait until all its keys can be read, or raise at its deadline."""
+        partitions = self._partitions_of(call.own_keys)
+        self._suspect_until |= dict.fromkeys(partitions, call.deadline)
+        keys = sorted({each.key for each in call.operations})
+        reading = self._reader(call.trace).observe(keys, call.timeout_seconds, call.deadline)
+        try:
+            await call.wait_for(Deferred.fromCoroutine(reading))
+        except Refused:  # the transaction gives the right error, if there is one
+            await call.send_alone()
+        else:
+            for number in partitions:
+                self._suspect_until.pop(number, None)
+
+
+def _pending(calls: Sequence[_Call]) -> Iterator[_Call]:
+    """Yield the calls that have not ended. The end of one can make its caller cancel others."""
+    return (each for each in calls if not each.done.called)
+
+
+def _is_mixed(calls: Sequence[_Call]) -> bool:
+    return any(each.own_keys != calls[0].own_keys for each in calls)
+
+
+def home_of(operations: Sequence[Operation], conditions: Sequence[VersionCondition]) -> bytes:
+    """Return the key whose partition coordinates a transaction.
+
+    Keys in that partition are not locked, so it prefers those that are most often contended:
+    counters, then other written keys. It takes the smallest, so that transactions on the same keys
+    have the same coordinator.
+    """
+    counted = [each.key for each in operations if isinstance(each, Increment)]
+    written = [each.key for each in operations if not isinstance(each, Get)]
+    return min(counted or written or [each.key for each in (*operations, *conditions)])
 
 
 def _needs_version(operation: Operation) -> bool:
@@ -190,7 +301,3 @@ def _share_trace(calls: Sequence[_Call]) -> None:
     """Give all calls the attempts of the first, which has sent their request."""
     for each in calls[1:]:
         each.trace.share(calls[0].trace)
-
-
-async def _no_probe(_: _Call) -> None:
-    raise AssertionError("unreachable: each call counts as having one key")

@@ -27,12 +27,14 @@ from kvtwist.core.state.records import EXISTS
 from kvtwist.core.state.steps import Begin, size_bytes
 from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
 from kvtwist.kv.atomic_reads import AtomicRead, record_of
+from kvtwist.kv.hot_transactions import home_of
 from kvtwist.kv.prefixes import stripped
 from kvtwist.kv.results import batch_error
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, work_seconds
 from kvtwist.kv.sending.sessions import WriteAttempts
 from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.single_attempt import ATTEMPT_PART, SingleAttempt
 from kvtwist.kv.view import View
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
@@ -50,11 +52,13 @@ class Transaction:
 
     :ivar trace: gets the key that routes the request.
     :ivar deadline: that of a call which has begun earlier.
+    :ivar is_single_attempt: whether the next request is a `SingleAttempt`.
     """
 
     view: View
     trace: Trace
     deadline: float | None = None
+    is_single_attempt: bool = False
 
     def batch(
         self, operations: Sequence[Operation], when: Iterable[Condition], fence: Condition | None
@@ -92,7 +96,7 @@ class Transaction:
             parts, conditions = self._checked("transaction", operations, when, fence)
         except Refused as error:
             return fail(error)
-        self.trace.key = home = _home(parts, conditions)
+        self.trace.key = home = home_of(parts, conditions)
         arguments: Values = {"key": home, "conditions": conditions, "operations": parts}
         if fails_early:
             arguments["fails_early"] = True
@@ -100,7 +104,7 @@ class Transaction:
             sending = Deferred.fromCoroutine(self._read(arguments, self.deadline))
         elif conditions or self.deadline is not None:
             self.view.hot_transactions.send_waiting([each.key for each in (*parts, *conditions)])
-            sending = self._write(arguments, parts, self.deadline)
+            sending = self._write(arguments, home, parts, self.deadline, is_single_attempt=False)
         else:
             write, seconds = partial(self._write, arguments), self.view.timeout_seconds
             sending = self.view.hot_transactions.commit(parts, write, self.trace, seconds)
@@ -144,23 +148,33 @@ class Transaction:
         return tuple([record_of(found[key]) for key in keys])
 
     def _write(
-        self, arguments: Values, operations: Sequence[log.Operation], deadline: float | None
+        self,
+        arguments: Values,
+        home: bytes,
+        operations: Sequence[log.Operation],
+        deadline: float | None,
+        is_single_attempt: bool,
     ) -> Deferred[Any]:
-        """Commit *operations*, which may include those of other calls with the same keys."""
-        sending = self._send(arguments | {"operations": operations}, deadline)
+        """Commit *operations*, which may include those of other calls with the same hot keys."""
+        self.trace.key, self.is_single_attempt = home, is_single_attempt
+        sending = self._send(arguments | {"key": home, "operations": operations}, deadline)
         return sending.addCallback(_without_new_versions, operations)
 
     def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
         runner, seconds = self.view.runner, self.view.timeout_seconds
         end = runner.seconds() + seconds if deadline is None else deadline
         attempts = WriteAttempts(runner.sessions)
-        request = Request(runner, commands.Transaction, arguments, end, seconds, attempts)
+        kind = SingleAttempt if self.is_single_attempt else Request
+        request = kind(runner, commands.Transaction, arguments, end, seconds, attempts)
         conditions, operations = arguments["conditions"], arguments["operations"]
         key_count = len(conditions) + len(operations)
         request.work_seconds = work_seconds(key_count, size_bytes(conditions, operations))
         if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
             first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
             request.work_seconds += max(0.0, first_seconds - ATTEMPT_SECONDS)
+        if self.is_single_attempt:
+            seconds_max = ATTEMPT_PART * (end - runner.seconds())
+            request.work_seconds = min(request.work_seconds, seconds_max - ATTEMPT_SECONDS)
         self.trace.follow(request)
         return runner.run(request).addErrback(self._explain, end)
 
@@ -185,16 +199,6 @@ class Transaction:
         if why := blockers(SINCE[Begin], supports):
             raise Refused(f"{what}: {why}")
         raise Unavailable(f"{what}, and has reached a node just before its upgrade: try again")
-
-
-def _home(operations: Sequence[log.Operation], conditions: Sequence[log.VersionCondition]) -> bytes:
-    """Choose the key of the coordinating partition: a contended one, which is then never locked.
-
-    It is the smallest of its kind, so that transactions on the same keys queue in one partition.
-    """
-    counted = [each.key for each in operations if isinstance(each, log.Increment)]
-    written = [each.key for each in operations if not isinstance(each, log.Get)]
-    return min(counted or written or [each.key for each in (*operations, *conditions)])
 
 
 def _nothing_changed(failure: Failure) -> NoReturn:

@@ -13,7 +13,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
-from kvtwist.kv.transactions import _home
+from kvtwist.kv.hot_transactions import home_of
 from kvtwist.node.limits import Limits
 from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.replication.host import ReplicaHost
@@ -284,7 +284,7 @@ class HomeTests(SynchronousTestCase):
     def test_the_most_contended_key(self):
         operations = Get("b"), Put("d", ""), Delete("c"), Increment("f"), Increment("e")
         parts, when = [each.checked() for each in operations], [Condition("a", 0).checked()]
-        self.assertEqual([_home(parts[:end], when) for end in (5, 3, 1)], [b"e", b"c", b"a"])
+        self.assertEqual([home_of(parts[:end], when) for end in (5, 3, 1)], [b"e", b"c", b"a"])
 
 
 class FetchedTests(AtomicReadCase):

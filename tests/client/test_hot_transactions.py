@@ -1,4 +1,4 @@
-"""One client's transactions on the same keys share commits, and nothing else about them changes."""
+"""One client's transactions on hot keys share commits, and nothing else about them changes."""
 
 from math import inf
 from random import Random
@@ -157,7 +157,9 @@ class CallbackTests(HotCase):
     def make_calls(self, random, kv):
         def start():
             if len(calls) < 60:
-                keys = random.choice(("ab", "ab", "ab", "bc", "bc", "abc", "cd"))
+                keys = random.choice(
+                    ("ab", "ab", "ab", "bc", "bc", "abc", "cd", "abd", "abe", "Aab")
+                )
                 calls.append(call := kv.transaction(*map(Increment, keys)))
                 call.addErrback(lambda failure: failure.trap(KvtwistError, CancelledError))
                 call.addCallback(ended, keys)

@@ -2,7 +2,7 @@
 
 import re
 
-RENAMES = ()
+RENAMES = ((r"kv\.transactions import _home$", "kv.hot_transactions import home_of as _home"),)
 """Pairs of a regular expression and its replacement."""
 
 

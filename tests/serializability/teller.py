@@ -48,7 +48,7 @@ ACTIONS: Final = {
     "outlive": 1,
 }
 """Methods of `Teller`, and their weights."""
-WITH_BURSTS: Final = (*ACTIONS, "hot_transfers", "reread")
+WITH_BURSTS: Final = (*ACTIONS, "hot_transfers", "hot_sales", "reread")
 """Also those that reach shared commits, and atomic reads of one round."""
 EARLY: Final = 0.9
 """A key can expire after this share of its TTL, because clocks drift."""
@@ -126,6 +126,18 @@ class Teller:
         )
         if len(self._client._kv.hot_transactions.queues.waiting()) > 1:
             self._count("transaction", None, "queued together")
+        await calls
+
+    async def _hot_sales(self, bank: Bank) -> None:
+        """Like `_hot_transfers`, but each also writes a register that most others do not."""
+        keys = [bank.accounts[0], bank.accounts[-1]]
+        sales = (
+            [*(Increment(*each) for each in self._deltas(keys).items()), self._put(bank, own)]
+            for own in (*bank.registers, bank.registers[0])
+        )
+        calls = together(*(self._send(bank, "transaction", e, fails_early=False) for e in sales))
+        if sum(bool(e.own_keys) for e in self._client._kv.hot_transactions.queues.waiting()) > 1:
+            self._count("transaction", None, "queued with own keys")
         await calls
 
     async def _write_skew(self, bank: Bank) -> None:

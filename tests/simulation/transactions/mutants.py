@@ -14,6 +14,7 @@ from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.errors import KvtwistError
+from kvtwist.kv import hot_transactions
 from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.kv.snapshots import copy
 from kvtwist.node.replication.raft_partitions import RaftPartitions
@@ -268,8 +269,8 @@ def shared_results_are_mixed_up(patch: Patch) -> None:
 
 @MUTANTS.add
 def shared_unknown_is_repeated(patch: Patch) -> None:
-    """A shared commit without an answer counts as not done, and its calls wait again."""
-    patch.replace(group_commit, "NotDone", instead(KvtwistError))
+    """A shared commit without an answer counts as not done, and its calls go separately."""
+    patch.replace(hot_transactions, "NotDone", instead(KvtwistError))
 
 
 @MUTANTS.add

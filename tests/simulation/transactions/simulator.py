@@ -15,6 +15,7 @@ MINIMUM_PER_RUN = {
     "request: transaction: not done": 0.5,
     "request: transaction: unknown": 0.5,
     "request: transaction: queued together": 0.2,
+    "request: transaction: queued with own keys": 0.15,
     "request: atomic read: one round across logs": 0.3,
     "request: backup: done": 0.3,
     "request: held: done": 1.5,
