@@ -101,7 +101,7 @@ class Node:
         needed = state.machine.needed_keys(entry)
         while missing := state.records.missing(needed):
             self.fetched += len(missing)
-            state.records.add_fetched(state.records.fetch(self.engine, missing))
+            state.add_fetched(state.records.fetch(self.engine, missing))
         answer = state.machine.apply_command(index, entry)
         state.note(index, entry)
         if is_last:

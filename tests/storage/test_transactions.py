@@ -52,7 +52,7 @@ class CheckTests(SynchronousTestCase):
         steps = Begin(0, 1, 0, 0, 0, HOME, (0,), PART), Prepare(0, 0, 9, other)
         for index, step in enumerate(steps, LAST - 1):
             missing = state.records.missing(state.machine.needed_keys(step))
-            state.records.add_fetched(state.records.fetch(self.engine, missing))
+            state.add_fetched(state.records.fetch(self.engine, missing))
             state.machine.apply_command(index, step)
             state.note(index, step)
         self.engine.commit(state.take_batch()[0], sync=True)

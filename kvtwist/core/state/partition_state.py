@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvtwist.core.state.records import NEVER, REVISION_MAX, RecordTuple, StateRecord
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.state.sorted_map import SortedMap
 from kvtwist.core.state.transactions import Item, Transactions
+
+EXPIRY_BYTES: Final = 9
+"""The size of the expiry in a key of `ExpiryIndex`. A range can end above the highest 64-bit
+time."""
 
 
 class FrozenRecords(Protocol):
@@ -29,7 +33,11 @@ class Records(Protocol):
         """The record of *key*, or ``None``."""
 
     def put(self, key: bytes, value: RecordTuple) -> RecordTuple | None:
-        """Store a record. Returns the old one, or ``None``. Of its value, use only the length."""
+        """Store a record. Returns the old one, or ``None``.
+
+        Use only its expiry, and its size for ``data_bytes``. A store that has not read it returns a
+        stand-in, even for a new key, and corrects its counts later.
+        """
 
     def remove(self, key: bytes) -> RecordTuple:
         """Remove a record and return it. Raises `KeyError` when there is none."""
@@ -189,28 +197,28 @@ class PartitionState:
     def expired(self, until_ms: int, limit: int) -> list[bytes]:
         """Keys of records that have expired at *until_ms*, and that no lock keeps. Those that
         expired first come first."""
-        end = (until_ms + 1).to_bytes(9, "big")
-        return [index_key[9:] for index_key in islice(self._due(end), limit)]
+        end = _expiry_key(until_ms + 1, b"")
+        return [index_key[EXPIRY_BYTES:] for index_key in islice(self._due(end), limit)]
 
     def expiring(self, after_ms: int, until_ms: int) -> Iterator[bytes]:
         """The keys of the records that expire in this span of log time, whether locked or not."""
         start, end = _expiry_key(after_ms + 1, b""), _expiry_key(until_ms + 1, b"")
         for index_key, _ in self._expiries.items(start, end):
-            yield index_key[9:]
+            yield index_key[EXPIRY_BYTES:]
 
     def next_expiry_ms(self) -> int | None:
         """The log time at which the next record or session expires. It can be in the past."""
-        times = [int.from_bytes(key[:9], "big") for key in islice(self._due(None), 1)]
+        times = [int.from_bytes(key[:EXPIRY_BYTES], "big") for key in islice(self._due(None), 1)]
         session_ms = self.sessions.next_expiry_ms()
         return min(times if session_ms is None else [*times, session_ms], default=None)
 
     def _due(self, end: bytes | None) -> Iterator[bytes]:
         held = self.transactions
         for index_key, _ in self._expiries.items(end=end):
-            key = index_key[9:]
+            key = index_key[EXPIRY_BYTES:]
             if key not in held.locks or not (
                 held.is_exclusive(key)
-                or held.has_found_alive(key, int.from_bytes(index_key[:9], "big"))
+                or held.has_found_alive(key, int.from_bytes(index_key[:EXPIRY_BYTES], "big"))
             ):
                 yield index_key
 
@@ -232,5 +240,4 @@ class PartitionState:
 
 
 def _expiry_key(expires_at_ms: int, key: bytes) -> bytes:
-    # Nine bytes, because the end of a range can be one above the highest time.
-    return expires_at_ms.to_bytes(9, "big") + key
+    return expires_at_ms.to_bytes(EXPIRY_BYTES, "big") + key

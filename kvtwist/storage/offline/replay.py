@@ -32,7 +32,7 @@ def catch_up(states: Sequence[StoredState], engine: Engine, log: Iterable[Entry]
             needed = entries.needed_keys(machines, command, first)
             for position, keys in needed:
                 records = states[position].records
-                records.add_fetched(records.fetch(engine, records.missing(keys)))
+                states[position].add_fetched(records.fetch(engine, records.missing(keys)))
             entries.apply(machines, entry.index, command, first)
             for position, _ in needed:
                 states[position].records.forget_fetched()
