@@ -3,7 +3,17 @@
 A node uses one core, so that work bounds the rate of the cluster. The unit is a call of a Python
 function. The counts are the same on each run, for one version of Python. They include Twisted and
 the background work during the operations. They leave out the client, the simulator, and all that
-runs in C. ``--real`` compares them with the CPU time of real nodes.
+runs in C. A simulated node computes in no time, so a saturated real node may have larger batches.
+
+``--real`` compares the counts with the CPU time of real nodes, and prints three gains:
+
+* The *raw gain* is over one cluster of the first size. If there are fewer cores than nodes, each
+  node of that smaller cluster has more CPU, so its timers and cache misses weigh less.
+* *Same share* is over several clusters of the first size that run at once, such as four of 3 nodes
+  for one of 12. Both sides then have the same number of nodes on the same cores. It is not the gain
+  with a core for each node, and it is fair only if both sides show about the same "cores used".
+* *Minus idle* is the latter without the CPU that each node uses when idle. It is an optimistic
+  figure, because idle work grows with the cluster, and a node with its own core still has to do it.
 """
 
 from __future__ import annotations
@@ -11,12 +21,12 @@ from __future__ import annotations
 import argparse
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from cProfile import Profile
 from dataclasses import dataclass
 from functools import partial
-from itertools import count
+from itertools import count, takewhile
 from pathlib import Path
 from random import Random
 from statistics import mean
@@ -52,9 +62,11 @@ LISTINGS = 16
 IDLE_SECONDS = 2
 QUIESCENCE_SECONDS = 3.0
 SAVE_SECONDS = 0.5
-WARM_UP_SHARE = 1 / 8
+WARM_UP_FRACTION = 1 / 8
 VIRTUAL_SECONDS_MAX = 120.0
 NODES_MAX = 254
+UNCOUNTED_PATHS = ("kvtwist/testing/", "kvtwist/core/state/sorted_map.py", __file__)
+"""The simulated disk keeps its data in a sorted map, where a real node has RocksDB."""
 
 _Result = TypeVar("_Result")
 
@@ -81,6 +93,10 @@ def even_keys(partitions: int, each: int, random: Random) -> list[bytes]:
     return keys
 
 
+async def concurrently(work: Iterable[Coroutine[Any, Any, _Result]]) -> list[_Result]:
+    return await all_of(Deferred.fromCoroutine(each) for each in work)
+
+
 class Workload:
     """The operations of one client, which are the same for simulated and real nodes."""
 
@@ -90,6 +106,7 @@ class Workload:
             reactor, addresses, timeout_seconds=30.0, cluster_id="", random=random.random
         )
         self.cluster = Cluster(reactor, self.client, ",".join(addresses))
+        self._now: Callable[[], float] = reactor.seconds
         self._sleep: Callable[[float], Awaitable[object]] = partial(deferLater, reactor)
         partitions = partitions_for(nodes, options)
         self._keys = keys = even_keys(partitions, options.keys, random)
@@ -114,20 +131,30 @@ class Workload:
     async def warm_up(self, row: str) -> None:
         """Let the work of the previous row end, and run some operations of this row."""
         await self._sleep(QUIESCENCE_SECONDS if row == IDLE else SAVE_SECONDS)
-        await self.run(row, WARM_UP_SHARE)
+        _, total, _ = self._rows[row]
+        await self._run(row, range(total - int(total * WARM_UP_FRACTION), total))
 
-    async def run(self, row: str, share: float = 1.0) -> int:
-        """Run the last *share* of a row's operations, and return their number."""
+    async def run_once(self, row: str) -> int:
+        """Run each of a row's operations, and return their number."""
+        _, total, _ = self._rows[row]
+        return await self._run(row, range(total))
+
+    async def run_until(self, row: str, deadline: float) -> int:
+        """Repeat a row's operations without a pause, and return their number, at least 1."""
+        return await self._run(row, takewhile(lambda n: not n or self._now() < deadline, count()))
+
+    async def _run(self, row: str, numbers: Iterable[int]) -> int:
         operation, total, callers = self._rows[row]
-        wanted = int(total * share)
-        numbers = iter(range(total - wanted, total))
+        remaining, done = iter(numbers), 0
 
         async def caller() -> None:
-            for number in numbers:
-                await operation(number)
+            nonlocal done
+            for number in remaining:
+                await operation(number % total)
+                done += 1
 
-        await all_of([Deferred.fromCoroutine(caller()) for _ in range(callers)])
-        return wanted
+        await concurrently(caller() for _ in range(callers))
+        return done
 
     def _transact(self, number: int) -> Awaitable[object]:
         keys = self._paired[2 * number : 2 * number + 2]
@@ -242,7 +269,7 @@ def calls_of(profile: Profile) -> Counter[str]:
     calls = Counter[str]()
     for entry in profile.getstats():
         code: Any = entry.code
-        if "kvtwist/testing/" not in code.co_filename and code.co_filename != __file__:
+        if not any(path in code.co_filename for path in UNCOUNTED_PATHS):
             calls[f"{Path(code.co_filename).stem}.{code.co_qualname}"] += entry.callcount
     return calls
 
@@ -256,7 +283,7 @@ def simulate(nodes: int, options: argparse.Namespace) -> dict[str, Work]:
         for row in options.rows:
             progress(f"{nodes} simulated nodes: {row}")
             simulation.run(load.warm_up(row))
-            found[row] = simulation.count(load.run(row))
+            found[row] = simulation.count(load.run_once(row))
     progress("")
     partitions, most = load.cluster.partitions, max(Counter(load.cluster.leaders).values())
     print(f"\n{nodes} nodes, {partitions} partitions, of which a node leads up to {most}")
@@ -283,46 +310,91 @@ def print_row(title: str, *cells: float | str) -> None:
 
 
 def cpu_microseconds(pid: int) -> float:
-    """Read a process's clock of clock_getcpuclockid(3). ``/proc`` has only steps of 10 ms."""
-    return time.clock_gettime_ns(~pid << 3 | 2) / 1000
+    """Return a process's CPU time. The 10 ms steps of `cpu_seconds` are too coarse when idle."""
+    clock_id = ~pid << 3 | 2  # what clock_getcpuclockid(3) returns on Linux
+    return time.clock_gettime_ns(clock_id) / 1000
 
 
-async def time_nodes(
-    reactor: Any, size: int, options: argparse.Namespace
-) -> dict[str, tuple[list[float], float]]:
-    """Return each real node's CPU microseconds for an operation, and the rate, by row."""
-    found = {}
-    with Nodes.running(size, f"--partitions={partitions_for(size, options)}") as nodes:
-        load = Workload(reactor, nodes.addresses, options)
-        await load.prepare()
+@dataclass(frozen=True)
+class CpuTime:
+    """What one operation costs a real cluster.
+
+    :ivar microseconds: of each node.
+    :ivar rate: the operations in a second.
+    """
+
+    microseconds: list[float]
+    rate: float
+
+    def minus(self, idle: CpuTime) -> CpuTime:
+        """Subtract what each node would have used in the same time without load."""
+        pairs = zip(self.microseconds, idle.microseconds, strict=True)
+        return CpuTime([used - base * idle.rate / self.rate for used, base in pairs], self.rate)
+
+
+def mean_busiest(clusters: Iterable[CpuTime]) -> float:
+    """Return the microseconds of a cluster's busiest node, as the mean over *clusters*."""
+    return mean(max(each.microseconds) for each in clusters)
+
+
+async def time_clusters(
+    reactor: Any, clusters: int, size: int, options: argparse.Namespace
+) -> dict[str, list[CpuTime]]:
+    """Put load on real clusters at the same time. Print their CPU times, and return them by row."""
+
+    async def measure(row: str, load: Workload, pids: list[int]) -> CpuTime:
+        began, before = reactor.seconds(), {pid: cpu_microseconds(pid) for pid in pids}
+        operations = await load.run_until(row, began + options.seconds)
+        used = [(cpu_microseconds(pid) - old) / operations for pid, old in before.items()]
+        return CpuTime(used, operations / (reactor.seconds() - began))
+
+    title, found = f"{clusters} x {size} real nodes", {}
+    with ExitStack() as stack:
+        partitions = f"--partitions={partitions_for(size, options)}"
+        started = [stack.enter_context(Nodes.running(size, partitions)) for _ in range(clusters)]
+        loads = {Workload(reactor, each.addresses, options): each.node_pids for each in started}
+        await concurrently(load.prepare() for load in loads)
         for row in options.rows:
-            progress(f"{size} real nodes: {row}")
-            await load.warm_up(row)
-            before = {pid: cpu_microseconds(pid) for pid in nodes.node_pids}
-            began, operations = reactor.seconds(), 0
-            while not operations or reactor.seconds() - began < options.seconds:
-                operations += await load.run(row)
-            used = [(cpu_microseconds(pid) - old) / operations for pid, old in before.items()]
-            found[row] = used, operations / (reactor.seconds() - began)
-        await load.client.close()
+            progress(f"{title}: {row}")
+            await concurrently(load.warm_up(row) for load in loads)
+            found[row] = await concurrently(measure(row, *each) for each in loads.items())
+        for load in loads:
+            await load.client.close()
     progress("")
+    print(f"\n{title}")
+    print_times(found, size)
     return found
+
+
+def print_times(found: dict[str, list[CpuTime]], size: int) -> None:
+    """Print the means over clusters of *size* nodes. Only "cores used" is their sum."""
+    print_row("CPU, µs", "busiest", "all nodes", "max/mean", "ops/s/node", "cores used", "idle, %")
+    cores = {row: sum(sum(t.microseconds) * t.rate for t in found[row]) / 1e6 for row in found}
+    for row, times in found.items():
+        busiest, total = mean_busiest(times), mean(sum(each.microseconds) for each in times)
+        rate = "-" if row == IDLE else mean(each.rate for each in times) / size
+        idle = 100 * cores[IDLE] / cores[row]
+        print_row(row, busiest, total, busiest * size / total, rate, cores[row], idle)
 
 
 async def compare(
     reactor: Any, counts: dict[int, dict[str, Work]], options: argparse.Namespace
 ) -> None:
-    """Print the gain by the CPU time of real nodes, beside the gain by the *counts*."""
-    first: dict[str, tuple[float, float]] = {}
-    for size, counted in counts.items():
-        found = await time_nodes(reactor, size, options)
-        print(f"\n{size} real nodes")
-        print_row("CPU, µs", "busiest", "gain", "simulated", "all nodes", "max/mean", "per second")
-        for row, (used, rate) in found.items():
-            busiest, calls = max(used), max(counted[row].calls)
-            first_busiest, first_calls = first.setdefault(row, (busiest, calls))
-            gains = first_busiest / busiest, first_calls / calls
-            print_row(row, busiest, *gains, sum(used), busiest / mean(used), rate)
+    """Print the gains by the CPU time of real nodes, beside the gain by the *counts*."""
+    first, *sizes = counts
+    alone = await time_clusters(reactor, 1, first, options)
+    for size in sizes:
+        small = await time_clusters(reactor, size // first, first, options)
+        large = await time_clusters(reactor, 1, size, options)
+        print(f"\n{size} nodes against {first}")
+        print_row("gain", "simulated", "raw", "same share", "minus idle")
+        for row in options.rows:
+            simulated = max(counts[first][row].calls) / max(counts[size][row].calls)
+            gains = (mean_busiest(each[row]) / mean_busiest(large[row]) for each in (alone, small))
+            before, after = (
+                mean_busiest(map(CpuTime.minus, each[row], each[IDLE])) for each in (small, large)
+            )
+            print_row(row, simulated, *gains, "-" if row == IDLE else before / after)
 
 
 def parse_options() -> argparse.Namespace:
@@ -334,24 +406,28 @@ def parse_options() -> argparse.Namespace:
         type=int,
         choices=[1 << bits for bits in range(13)],
         metavar="N",
-        help="for all sizes (at least five for each node)",
+        help="a power of two, for all sizes (the first that gives each node five)",
     )
     number("--keys", default=64, help="in each partition, and so its puts and gets (64)")
     number("--in-flight", default=21, help="operations for each node, except listings (21)")
-    number("--seed", default=42, help="(42)")
+    number("--seed", default=42, help="of the simulator and the order of keys (42)")
     number("--profile", default=0, help="list the N functions whose calls have grown most")
     parser.add_argument("--only", action="append", choices=ROWS, help="a row; may be repeated")
     parser.add_argument("--real", action="store_true", help="also measure real nodes")
     parser.add_argument(
-        "--seconds", type=seconds, default=1.5, metavar="S", help="at least, for a real row (1.5)"
+        "--seconds", type=seconds, default=5.0, metavar="S", help="of each row on real nodes (5)"
     )
     options = parser.parse_args()
     options.nodes = options.nodes or ([3, 12] if options.real else [3, 6, 12, 24, 48])
+    if options.real and options.only:
+        options.only.append(IDLE)
     options.rows = [row for row in ROWS if row in (options.only or ROWS)]
     if min(*options.nodes, options.keys, options.in_flight) < 1:
         parser.error("--nodes, --keys and --in-flight must be at least 1")
     if max(options.nodes) > NODES_MAX:
         parser.error(f"--nodes must be at most {NODES_MAX}")
+    if options.real and any(size % options.nodes[0] for size in options.nodes):
+        parser.error("with --real, each of --nodes must be a multiple of the first")
     return options
 
 

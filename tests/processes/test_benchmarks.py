@@ -62,3 +62,8 @@ class BenchmarkTests(SynchronousTestCase):
         self.assertTrue(total / 2 < busiest < total, row)
         self.assertGreater(sends, 0)
         self.assertEqual(syncs, 0)
+
+    def test_sharding_does_not_count_the_simulated_disk(self) -> None:
+        output = self.output_of("sharding.py --nodes 1 --partitions 1 --only put --profile 999")
+        self.assertIn("MultiRaft._turn", output)
+        self.assertNotIn("SortedMap.put", output)
