@@ -10,16 +10,18 @@ it, so the calls get the results that they would get one after the other.
 3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
    one that does not join the calls that wait sends them first.
-5. **A call's own keys fail no other call.** A commit with such keys is a `SingleAttempt`. If that
-   is aborted, its calls and those that wait for it are probed: each queues again when it can read
-   all its keys. After a second abort, each is sent alone. Like any retry, these ignore rule 4.
-6. **An outage delays only the first commits.** A partition is *suspect* from the start of a probe
+5. **A call's own keys fail no other call.** A commit whose calls have different ones is a
+   `SingleAttempt`. If that is aborted, its calls and those that wait for it are probed: each queues
+   again when it can read all its keys. After a second abort, each is sent alone.
+6. **An outage delays only the first commits.** A partition is *suspect* while a probe waits for it,
    until one succeeds there. A new call with an own key in it is probed before it queues.
+
+Rule 4 does not hold for calls that are probed or sent again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from math import inf
@@ -45,6 +47,8 @@ DEADLINE_STEP_SECONDS: Final = 0.05
 """Calls share only if their deadlines are in the same step of this length."""
 TIMEOUT_SECONDS_MIN: Final = 1.0
 """A step would be too large a part of a shorter timeout."""
+STALL_SECONDS_MAX: Final = 2.0
+"""Calls wait at most so long for the own keys of the commit ahead, even without a timeout."""
 
 Send: TypeAlias = Callable[[bytes, Sequence[Operation], float | None, bool], Deferred[Any]]
 """Commits operations at the coordinator of a key by a deadline, in a single attempt or not."""
@@ -103,6 +107,13 @@ class _Call(Call):
 class _Batch(Batch[_Call]):
     group: HotTransactions
 
+    def can_stall(self) -> bool:
+        """Whether it can wait for an own key until its deadline. A `SingleAttempt` ends earlier."""
+        return any(each.own_keys for each in self.calls) and not _own_keys_differ(self.calls)
+
+    def delays(self, calls: Iterable[_Call], now: float) -> bool:
+        return now - self.moved_at > STALL_SECONDS_MAX or super().delays(calls, now)
+
     def notice_cancellation(self) -> None:
         if (running := self.running) is not None and all(each.done.called for each in self.calls):
             # Not at once: the waiting calls would be sent just before they are cancelled too.
@@ -120,7 +131,7 @@ class HotTransactions(GroupCommit[_Call]):
         self._maps = runner.leaders.maps
         self._pending: dict[bytes, int] = {}  # the number of calls with each key
         self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
-        self._suspect_until: dict[int, float] = {}
+        self._suspects: dict[int, _Call] = {}  # for each, the call that was probed last
         self._reader = partial(AtomicRead, runner, random)
 
     def commit(
@@ -139,7 +150,8 @@ class HotTransactions(GroupCommit[_Call]):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)
             call.keys, call.all_keys, call.own_keys = [queue], [queue.home], keys - queue.keys
-            if not call.own_keys or self._can_abort():
+            # A `SingleAttempt` relies on a Raft log. Without the map, this may be a gateway.
+            if not call.own_keys or self._maps.current is not None:
                 trace.key = queue.home
                 self.send_waiting(keys, but=queue)
                 self._queue_of |= dict.fromkeys(keys, queue)
@@ -149,17 +161,10 @@ class HotTransactions(GroupCommit[_Call]):
         return send(trace.key, operations, None, False).addBoth(self._ended, keys)
 
     def enter(self, call: _Call) -> None:
-        until = self._suspect_until
-        if until and any(
-            call.began < until.get(n, -inf) for n in self._partitions_of(call.own_keys)
-        ):
+        if self._suspects and self._suspects.keys() & self._partitions_of(call.own_keys):
             self.probe(call)
         else:
             super().enter(call)
-
-    def _can_abort(self) -> bool:
-        """Whether the cluster has Raft logs, on whose order a `SingleAttempt` relies."""
-        return self._maps.current is not None and not self._maps.current.engine
 
     def _queue_for(self, call: _Call, hot: frozenset[bytes]) -> _Queue:
         """Choose the queue. A key that only some calls have, like a customer's, counts as own."""
@@ -216,8 +221,7 @@ class HotTransactions(GroupCommit[_Call]):
             await self.pause(0)
             return
         operations = tuple([each for call in calls for each in call.operations])
-        # Own keys can delay the other calls in this batch, and those that wait for its keys.
-        is_single_attempt = _is_mixed(calls) or bool(sender.own_keys and batch.keys)
+        is_single_attempt = _own_keys_differ(calls)
         (home,) = sender.all_keys
         try:
             sending = batch.send(lambda end: sender.send(home, operations, end, is_single_attempt))
@@ -236,7 +240,7 @@ class HotTransactions(GroupCommit[_Call]):
             calls[0].trace.blame(calls[0].all_keys)
         _share_trace(calls)
         if failure.check(Aborted):
-            for each in _pending(calls):
+            for each in _unfinished(calls):
                 if each.was_aborted:
                     each.send_alone()
                 else:
@@ -251,8 +255,10 @@ class HotTransactions(GroupCommit[_Call]):
     def _divide(self, calls: list[_Call]) -> None:
         """Send the calls of a refused commit in halves, or alone if all have the same keys."""
         half = len(calls) // 2
-        for part in [calls[:half], calls[half:]] if _is_mixed(calls) else [[e] for e in calls]:
-            if len(left := [*_pending(part)]) > 1:
+        for part in (
+            [calls[:half], calls[half:]] if _own_keys_differ(calls) else [[e] for e in calls]
+        ):
+            if len(left := [*_unfinished(part)]) > 1:
                 self._start(left, ())
             elif left:
                 left[0].send_alone()
@@ -260,7 +266,7 @@ class HotTransactions(GroupCommit[_Call]):
     async def _read_keys(self, call: _Call) -> None:
         """Probe *call*: wait until all its keys can be read, or raise at its deadline."""
         partitions = self._partitions_of(call.own_keys)
-        self._suspect_until |= dict.fromkeys(partitions, call.deadline)
+        self._suspects |= dict.fromkeys(partitions, call)
         keys = sorted({each.key for each in call.operations})
         reading = self._reader(call.trace).observe(keys, call.timeout_seconds, call.deadline)
         try:
@@ -269,15 +275,17 @@ class HotTransactions(GroupCommit[_Call]):
             await call.send_alone()
         else:
             for number in partitions:
-                self._suspect_until.pop(number, None)
+                self._suspects.pop(number, None)
+        finally:
+            self._suspects = {n: each for n, each in self._suspects.items() if each is not call}
 
 
-def _pending(calls: Sequence[_Call]) -> Iterator[_Call]:
+def _unfinished(calls: Sequence[_Call]) -> Iterator[_Call]:
     """Yield the calls that have not ended. The end of one can make its caller cancel others."""
     return (each for each in calls if not each.done.called)
 
 
-def _is_mixed(calls: Sequence[_Call]) -> bool:
+def _own_keys_differ(calls: Sequence[_Call]) -> bool:
     return any(each.own_keys != calls[0].own_keys for each in calls)
 
 

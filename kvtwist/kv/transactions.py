@@ -52,13 +52,11 @@ class Transaction:
 
     :ivar trace: gets the key that routes the request.
     :ivar deadline: that of a call which has begun earlier.
-    :ivar is_single_attempt: whether the next request is a `SingleAttempt`.
     """
 
     view: View
     trace: Trace
     deadline: float | None = None
-    is_single_attempt: bool = False
 
     def batch(
         self, operations: Sequence[Operation], when: Iterable[Condition], fence: Condition | None
@@ -156,15 +154,17 @@ class Transaction:
         is_single_attempt: bool,
     ) -> Deferred[Any]:
         """Commit *operations*, which may include those of other calls with the same hot keys."""
-        self.trace.key, self.is_single_attempt = home, is_single_attempt
-        sending = self._send(arguments | {"key": home, "operations": operations}, deadline)
+        self.trace.key = home
+        kind = SingleAttempt if is_single_attempt else Request
+        sending = self._send(arguments | {"key": home, "operations": operations}, deadline, kind)
         return sending.addCallback(_without_new_versions, operations)
 
-    def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
+    def _send(
+        self, arguments: Values, deadline: float | None, kind: type[Request] = Request
+    ) -> Deferred[Any]:
         runner, seconds = self.view.runner, self.view.timeout_seconds
         end = runner.seconds() + seconds if deadline is None else deadline
         attempts = WriteAttempts(runner.sessions)
-        kind = SingleAttempt if self.is_single_attempt else Request
         request = kind(runner, commands.Transaction, arguments, end, seconds, attempts)
         conditions, operations = arguments["conditions"], arguments["operations"]
         key_count = len(conditions) + len(operations)
@@ -172,7 +172,7 @@ class Transaction:
         if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
             first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
             request.work_seconds += max(0.0, first_seconds - ATTEMPT_SECONDS)
-        if self.is_single_attempt:
+        if kind is SingleAttempt:
             seconds_max = ATTEMPT_PART * (end - runner.seconds())
             request.work_seconds = min(request.work_seconds, seconds_max - ATTEMPT_SECONDS)
         self.trace.follow(request)

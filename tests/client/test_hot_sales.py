@@ -2,6 +2,7 @@
 
 from functools import partial
 from itertools import count
+from math import inf
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 
@@ -42,9 +43,9 @@ class SaleCase(DurableCase):
         self.result(self.client.transaction(Put(self.a, "0"), Put(self.b, "0")))
         self.numbers, self.sent, send = count(), [], Transaction._send
 
-        def noted(transaction, arguments, deadline):
+        def noted(transaction, arguments, *rest):
             self.sent.append(len(arguments["operations"]))
-            return send(transaction, arguments, deadline)
+            return send(transaction, arguments, *rest)
 
         self.patch(Transaction, "_send", noted)
 
@@ -71,6 +72,7 @@ class SaleCase(DurableCase):
         self.result(self.client.delete_many([self.a, self.b]))
         hot = self.client._kv.hot_transactions
         self.assertEqual((hot._pending, hot._queue_of, hot.queues.waiting()), ({}, {}, []))
+        self.assertEqual(hot._suspects, {})
         return sums
 
     def assert_commits(self, *commits):
@@ -126,6 +128,17 @@ class SharingTests(SaleCase):
         calls = [self.sell() for _ in range(8)]
         calls[1].cancel()
         self.assert_sold(calls, {1: CancelledError})
+
+    def test_a_call_that_is_cancelled_in_flight_stays_in_its_commit(self):
+        calls = [self.sell() for _ in range(8)]
+        self.cluster.run(0.001)
+        calls[1].cancel()
+        self.assertEqual([*map(self.result, calls)], [1, CancelledError, *range(3, 9)])
+
+    def test_a_single_call_keeps_its_whole_timeout(self):
+        for disk in self.cluster.disks.values():
+            disk.quality = DiskQuality(sync_seconds=0.6)
+        self.assert_sold([self.sell(), self.sell()])
 
     def leave_c_locked(self):
         async def lost(*_):
@@ -251,6 +264,16 @@ class OutageTests(SaleCase):
         self.assertEqual(self.sent, [3, 3])
         self.assert_sold(calls, {1: Unavailable})
 
+    def test_calls_without_a_timeout_pass_a_call_with_a_dead_key(self):
+        self.cluster.crash(3)
+        calls = self.sell_with_dead(2, [1], inf)
+        self.cluster.run(0.001)
+        calls += self.sell_with_dead(6, [], inf)
+        self.cluster.run(5)
+        calls[1].cancel()
+        self.assertEqual([each.called for each in calls], [True] * 8)
+        self.assert_sold(calls, {1: CancelledError})
+
     def test_a_call_that_is_cancelled_during_its_probe_is_not_retried(self):
         self.cluster.crash(3)
         calls = self.sell_with_dead(4, [2], seconds=60)
@@ -325,7 +348,8 @@ class Version3Tests(OutageTests):
 
 class GatewayTests(HotKeyCase):
     def test_calls_with_own_keys_do_not_share(self):
+        """A new client does not know yet that it talks to a gateway."""
         self.patch(transactions, "SingleAttempt", None)
-        sell = partial(self.clients[0].transaction, Increment("a"), Increment("b"))
+        sell = partial(self.gateways.client(1).transaction, Increment("a"), Increment("b"))
         calls = [sell(Put(f"order {n}", "")) for n in range(8)]
         self.assertEqual(sorted(self.wait(each)[0] for each in calls), [*range(1, 9)])

@@ -21,9 +21,9 @@ class HotCase(Case):
         self.wait(self.kv.transaction(Put("a", "0"), Put("b", "0")))
         self.sent, send = [], Transaction._send
 
-        def noted(transaction, arguments, deadline):
+        def noted(transaction, arguments, *rest):
             self.sent.append(len(arguments["operations"]))
-            return send(transaction, arguments, deadline)
+            return send(transaction, arguments, *rest)
 
         self.patch(Transaction, "_send", noted)
 

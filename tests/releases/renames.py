@@ -2,7 +2,10 @@
 
 import re
 
-RENAMES = ((r"kv\.transactions import _home$", "kv.hot_transactions import home_of as _home"),)
+RENAMES = (
+    (r"kv\.transactions import _home$", "kv.hot_transactions import home_of as _home"),
+    (r"\(transaction, arguments, deadline\)", "(transaction, arguments, *rest)"),
+)
 """Pairs of a regular expression and its replacement."""
 
 
