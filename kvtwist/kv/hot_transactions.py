@@ -12,7 +12,8 @@ it, so the calls get the results that they would get one after the other.
    one that does not join the calls that wait sends them first.
 5. **A call's own keys fail no other call.** A commit whose calls have different ones is a
    `SingleAttempt`. If that is aborted, its calls and those that wait for it are probed: each queues
-   again when it can read all its keys. After a second abort, each is sent alone.
+   again when it can read all its keys. A read misses a shared lock, so calls whose own key the
+   error names let the others go first, and share only with each other. That key is their ``kind``.
 6. **An outage delays only the first commits.** A partition is *suspect* while a probe waits for it,
    until one succeeds there. A new call with an own key in it is probed before it queues.
 
@@ -34,7 +35,8 @@ from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.ring import tag
 from kvtwist.core.state.operations import Get, Increment, Operation, VersionCondition
 from kvtwist.core.state.steps import size_bytes
-from kvtwist.errors import NotDone, Refused, Unavailable
+from kvtwist.core.text import quoted
+from kvtwist.errors import KvtwistError, NotDone, Refused, Unavailable
 from kvtwist.kv.atomic_reads import AtomicRead
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
@@ -47,6 +49,8 @@ DEADLINE_STEP_SECONDS: Final = 0.05
 """Calls share only if their deadlines are in the same step of this length."""
 TIMEOUT_SECONDS_MIN: Final = 1.0
 """A step would be too large a part of a shorter timeout."""
+ABORTS_MAX: Final = 2
+"""After so many, the cluster is only slow, and a commit gets all the time that is left."""
 STALL_SECONDS_MAX: Final = 2.0
 """Calls wait at most so long for the own keys of the commit ahead, even without a timeout."""
 
@@ -68,7 +72,8 @@ class _Call(Call):
         "with the same keys used up its time. Send fewer at once, raise timeout_seconds, or check "
         "kvcli status for an outage"
     )
-    has_waited = was_aborted = False
+    has_waited = False
+    aborts = 0
     own_keys: frozenset[bytes]
     _request: Deferred[Any] | None = None
 
@@ -106,10 +111,11 @@ class _Call(Call):
 
 class _Batch(Batch[_Call]):
     group: HotTransactions
+    is_single_attempt = False
 
     def can_stall(self) -> bool:
         """Whether it can wait for an own key until its deadline. A `SingleAttempt` ends earlier."""
-        return any(each.own_keys for each in self.calls) and not _own_keys_differ(self.calls)
+        return any(each.own_keys for each in self.calls) and not self.is_single_attempt
 
     def delays(self, calls: Iterable[_Call], now: float) -> bool:
         return now - self.moved_at > STALL_SECONDS_MAX or super().delays(calls, now)
@@ -128,7 +134,7 @@ class HotTransactions(GroupCommit[_Call]):
             runner.links.timeouts, self._attempt, self._read_keys, keys_max=1, batch_type=_Batch
         )
         self.pause = runner.links.pause
-        self._maps = runner.leaders.maps
+        self._maps, self._fetch_map = runner.leaders.maps, runner.topology
         self._pending: dict[bytes, int] = {}  # the number of calls with each key
         self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
         self._suspects: dict[int, _Call] = {}  # for each, the call that was probed last
@@ -150,12 +156,10 @@ class HotTransactions(GroupCommit[_Call]):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)
             call.keys, call.all_keys, call.own_keys = [queue], [queue.home], keys - queue.keys
-            # A `SingleAttempt` relies on a Raft log. Without the map, this may be a gateway.
-            if not call.own_keys or self._maps.current is not None:
-                trace.key = queue.home
-                self.send_waiting(keys, but=queue)
-                self._queue_of |= dict.fromkeys(keys, queue)
-                return self.run(call).addBoth(self._ended, keys)
+            trace.key = queue.home
+            self.send_waiting(keys, but=queue)
+            self._queue_of |= dict.fromkeys(keys, queue)
+            return self.run(call).addBoth(self._ended, keys)
         if self._queue_of:
             self.send_waiting(keys)
         return send(trace.key, operations, None, False).addBoth(self._ended, keys)
@@ -221,8 +225,15 @@ class HotTransactions(GroupCommit[_Call]):
             await self.pause(0)
             return
         operations = tuple([each for call in calls for each in call.operations])
-        is_single_attempt = _own_keys_differ(calls)
-        (home,) = sender.all_keys
+        batch.is_single_attempt = _own_keys_differ(calls) and any(
+            each.aborts < ABORTS_MAX for each in calls
+        )
+        if batch.is_single_attempt and not await self._can_abort(sender):
+            batch.calls = []
+            for each in _unfinished(calls):
+                each.send_alone()
+            return
+        (home,), is_single_attempt = sender.all_keys, batch.is_single_attempt
         try:
             sending = batch.send(lambda end: sender.send(home, operations, end, is_single_attempt))
             results = iter(await sending)
@@ -231,6 +242,17 @@ class HotTransactions(GroupCommit[_Call]):
             return
         _share_trace(calls)
         batch.end([tuple(islice(results, len(call.operations))) for call in calls])
+
+    async def _can_abort(self, call: _Call) -> bool:
+        """Whether the cluster has Raft logs, on which a `SingleAttempt` relies.
+
+        A new client queues calls before it has the partition map, and finds out here.
+        """
+        try:
+            known = await self._fetch_map((call.deadline - self.seconds()) / 2)
+        except KvtwistError:
+            return False
+        return known.settings.durable and not known.engine
 
     def _retry_or_fail(self, batch: _Batch, failure: Failure) -> None:
         """Retry the calls of a failed commit, if only one of them may be the cause."""
@@ -241,11 +263,10 @@ class HotTransactions(GroupCommit[_Call]):
         _share_trace(calls)
         if failure.check(Aborted):
             for each in _unfinished(calls):
-                if each.was_aborted:
-                    each.send_alone()
-                else:
-                    each.was_aborted = True
-                    self.probe(each)
+                each.aborts += 1
+                named = [key for key in each.own_keys if quoted(key) in str(failure.value)]
+                each.kind = min(named, default=None)
+                self.probe(each)
         elif len(calls) > 1 and failure.check(NotDone) and not failure.check(Unavailable):
             self._divide(calls)
         else:
@@ -265,6 +286,9 @@ class HotTransactions(GroupCommit[_Call]):
 
     async def _read_keys(self, call: _Call) -> None:
         """Probe *call*: wait until all its keys can be read, or raise at its deadline."""
+        if call.kind is not None:  # its next commit may hold the hot keys until its deadline
+            seconds = min(STALL_SECONDS_MAX, (call.deadline - self.seconds()) / 2)
+            await call.wait_for(self.pause(max(0.0, seconds)))
         partitions = self._partitions_of(call.own_keys)
         self._suspects |= dict.fromkeys(partitions, call)
         keys = sorted({each.key for each in call.operations})

@@ -6,7 +6,7 @@ from math import inf
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 
-from kvtwist.client import Delete, Increment, Put
+from kvtwist.client import Delete, Get, Increment, Put
 from kvtwist.errors import (
     DiskFull,
     KeyLocked,
@@ -140,7 +140,7 @@ class SharingTests(SaleCase):
             disk.quality = DiskQuality(sync_seconds=0.6)
         self.assert_sold([self.sell(), self.sell()])
 
-    def leave_c_locked(self):
+    def leave_c_locked(self, operation=None):
         async def lost(*_):
             raise Unavailable("the step is lost")
 
@@ -149,12 +149,34 @@ class SharingTests(SaleCase):
 
         stuck = self.result(self.client.topology()).partition_of(self.c.encode())
         self.patch(Participants, "resolve", resolve)
-        self.result(self.client.transaction(Increment(f"{{{self.a}}}"), Put(self.c, "")))
+        self.result(
+            self.client.transaction(Increment(f"{{{self.a}}}"), operation or Put(self.c, ""))
+        )
 
     def test_a_burst_with_a_short_timeout_beside_a_locked_own_key(self):
         self.leave_c_locked()
         own = [Put(self.c, "") if n == 1 else self.order(self.b) for n in range(40)]
         self.assert_sold([self.sell(each, 1) for each in own], {1: KeyLocked})
+
+    def test_a_shared_lock_on_an_own_key_fails_only_its_call(self):
+        self.leave_c_locked(Get(self.c))
+        own = [Put(self.c, "") if n == 5 else self.order(self.b) for n in range(8)]
+        self.assert_sold([*map(self.sell, own)], {5: KeyLocked})
+
+    def test_the_first_calls_of_a_client_share(self):
+        self.client = self.cluster.client()
+        self.assert_sold([self.sell() for _ in range(256)])
+        self.assertEqual(len(self.sent), 4)
+
+    def test_calls_keep_sharing_if_every_short_attempt_fails(self):
+        def send(route, request, arguments, before=Route.send):
+            if isinstance(request, SingleAttempt):
+                request.failed(Unavailable("the cluster is busy"))
+            else:
+                before(route, request, arguments)
+
+        self.patch(Route, "send", send)
+        self.assert_sold([self.sell(seconds=1) for _ in range(128)])
 
     def test_slow_disks(self):
         for disk in self.cluster.disks.values():
@@ -316,14 +338,15 @@ class OutageTests(SaleCase):
         self.assert_sold(calls)
         self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], self.resent_after_a_stall))
 
-    def test_calls_are_sent_alone_if_a_partition_fails_after_their_probe(self):
-        async def passed(*_):
-            pass
+    def test_a_partition_that_fails_after_its_probe(self):
+        async def observe(*arguments, before=AtomicRead.observe):
+            if len(self.sent) > 2:
+                await before(*arguments)
 
-        self.patch(AtomicRead, "observe", passed)
+        self.patch(AtomicRead, "observe", observe)
         self.cluster.crash(3)
         self.assert_sold(self.sell_with_dead(4, [2]), {2: Unavailable})
-        self.assertEqual(self.sent, [3, 9, 9, 3, 3, 3])
+        self.assertEqual(self.sent[:3], [3, 9, 9])
 
     def test_a_call_whose_probe_is_refused_is_sent_alone(self):
         async def refused(*_):
