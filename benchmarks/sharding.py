@@ -19,6 +19,7 @@ runs in C. A simulated node computes in no time, so a saturated real node may ha
 from __future__ import annotations
 
 import argparse
+import signal
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
@@ -435,9 +436,12 @@ def main() -> None:
     options, about = parse_options(), facts()
     counts: dict[int, dict[str, Work]] = {}
     with script():
+        # Simulated nodes would catch KeyboardInterrupt, and they leave nothing to clean up.
+        interrupt = signal.signal(signal.SIGINT, signal.SIG_DFL)
         for nodes in options.nodes:
             counts[nodes] = simulate(nodes, options)
             print_counts(counts[nodes], counts[options.nodes[0]], options.profile)
+        signal.signal(signal.SIGINT, interrupt)
         if options.real:
             react(compare, counts, options)
     print(about)
