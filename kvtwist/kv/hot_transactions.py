@@ -12,8 +12,8 @@ it, so the calls get the results that they would get one after the other.
    one that does not join the calls that wait sends them first.
 5. **A call's own keys fail no other call.** A commit whose calls have different ones is a
    `SingleAttempt`. If that is aborted, its calls and those that wait for it are probed: each queues
-   again when it can read all its keys. A read misses a shared lock, so calls whose own key the
-   error names let the others go first, and share only with each other. That key is their ``kind``.
+   again when it can read all its keys. After `ABORTS_MAX` probes, calls share an ordinary commit,
+   and also its error.
 6. **An outage delays only the first commits.** A partition is *suspect* while a probe waits for it,
    until one succeeds there. A new call with an own key in it is probed before it queues.
 
@@ -23,6 +23,7 @@ Rule 4 does not hold for calls that are probed or sent again.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from math import inf
@@ -33,10 +34,17 @@ from twisted.python.failure import Failure
 
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.ring import tag
-from kvtwist.core.state.operations import Get, Increment, Operation, VersionCondition
+from kvtwist.core.state.operations import Delete, Get, Increment, Operation, VersionCondition
 from kvtwist.core.state.steps import size_bytes
 from kvtwist.core.text import quoted
-from kvtwist.errors import KvtwistError, NotDone, Refused, Unavailable
+from kvtwist.errors import (
+    KvtwistError,
+    NotDone,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+    VersionMismatch,
+)
 from kvtwist.kv.atomic_reads import AtomicRead
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
@@ -50,7 +58,7 @@ DEADLINE_STEP_SECONDS: Final = 0.05
 TIMEOUT_SECONDS_MIN: Final = 1.0
 """A step would be too large a part of a shorter timeout."""
 ABORTS_MAX: Final = 2
-"""After so many, the cluster is only slow, and a commit gets all the time that is left."""
+"""Calls that were aborted so often get all their time, or a slow cluster would commit nothing."""
 STALL_SECONDS_MAX: Final = 2.0
 """Calls wait at most so long for the own keys of the commit ahead, even without a timeout."""
 
@@ -72,7 +80,7 @@ class _Call(Call):
         "with the same keys used up its time. Send fewer at once, raise timeout_seconds, or check "
         "kvcli status for an outage"
     )
-    has_waited = False
+    has_waited = may_be_locked = False
     aborts = 0
     own_keys: frozenset[bytes]
     _request: Deferred[Any] | None = None
@@ -102,6 +110,16 @@ class _Call(Call):
         """Send the call as if it had never shared a commit."""
         sending = self.send(self.home, self.operations, self.deadline, False)
         return self.wait_for(sending).addBoth(self.end)
+
+    async def wait_for_shared_locks(self) -> None:
+        """Wait until the own keys can be written, which a read does not show. Change nothing.
+
+        It sends a transaction that always fails: no key has a version after it was deleted.
+        """
+        keys = sorted(self.own_keys)
+        failing = (*[Delete(key, 1) for key in keys], Delete(keys[0], 1))
+        with suppress(VersionMismatch, OutcomeUnknown):
+            await self.wait_for(self.send(keys[0], failing, self.deadline, False))
 
     def end(self, result: object) -> None:
         if self._request is not None:
@@ -224,7 +242,6 @@ class HotTransactions(GroupCommit[_Call]):
             self.put_back(calls)
             await self.pause(0)
             return
-        operations = tuple([each for call in calls for each in call.operations])
         batch.is_single_attempt = _own_keys_differ(calls) and any(
             each.aborts < ABORTS_MAX for each in calls
         )
@@ -233,9 +250,18 @@ class HotTransactions(GroupCommit[_Call]):
             for each in _unfinished(calls):
                 each.send_alone()
             return
-        (home,), is_single_attempt = sender.all_keys, batch.is_single_attempt
+        batch.calls = [*_unfinished(calls)]
+        if batch.calls:
+            await self._send(batch)
+
+    async def _send(self, batch: _Batch) -> None:
+        calls, sender = batch.calls, batch.calls[0]
+        operations = tuple([each for call in calls for each in call.operations])
+        (home,) = sender.all_keys
         try:
-            sending = batch.send(lambda end: sender.send(home, operations, end, is_single_attempt))
+            sending = batch.send(
+                lambda end: sender.send(home, operations, end, batch.is_single_attempt)
+            )
             results = iter(await sending)
         except Exception:
             self._retry_or_fail(batch, Failure())
@@ -262,10 +288,11 @@ class HotTransactions(GroupCommit[_Call]):
             calls[0].trace.blame(calls[0].all_keys)
         _share_trace(calls)
         if failure.check(Aborted):
+            text = str(failure.value)  # only a hint: the wire has no field for a locked key
+            may_be_locked = any(quoted(key) in text for each in calls for key in each.own_keys)
             for each in _unfinished(calls):
                 each.aborts += 1
-                named = [key for key in each.own_keys if quoted(key) in str(failure.value)]
-                each.kind = min(named, default=None)
+                each.may_be_locked = may_be_locked
                 self.probe(each)
         elif len(calls) > 1 and failure.check(NotDone) and not failure.check(Unavailable):
             self._divide(calls)
@@ -286,15 +313,14 @@ class HotTransactions(GroupCommit[_Call]):
 
     async def _read_keys(self, call: _Call) -> None:
         """Probe *call*: wait until all its keys can be read, or raise at its deadline."""
-        if call.kind is not None:  # its next commit may hold the hot keys until its deadline
-            seconds = min(STALL_SECONDS_MAX, (call.deadline - self.seconds()) / 2)
-            await call.wait_for(self.pause(max(0.0, seconds)))
         partitions = self._partitions_of(call.own_keys)
         self._suspects |= dict.fromkeys(partitions, call)
         keys = sorted({each.key for each in call.operations})
         reading = self._reader(call.trace).observe(keys, call.timeout_seconds, call.deadline)
         try:
             await call.wait_for(Deferred.fromCoroutine(reading))
+            if call.may_be_locked and call.own_keys:
+                await call.wait_for_shared_locks()
         except Refused:  # the transaction gives the right error, if there is one
             await call.send_alone()
         else:

@@ -140,7 +140,7 @@ class SharingTests(SaleCase):
             disk.quality = DiskQuality(sync_seconds=0.6)
         self.assert_sold([self.sell(), self.sell()])
 
-    def leave_c_locked(self, operation=None):
+    def leave_locked(self, *operations):
         async def lost(*_):
             raise Unavailable("the step is lost")
 
@@ -149,19 +149,32 @@ class SharingTests(SaleCase):
 
         stuck = self.result(self.client.topology()).partition_of(self.c.encode())
         self.patch(Participants, "resolve", resolve)
-        self.result(
-            self.client.transaction(Increment(f"{{{self.a}}}"), operation or Put(self.c, ""))
-        )
+        self.result(self.client.transaction(Increment(f"{{{self.a}}}"), *operations))
 
     def test_a_burst_with_a_short_timeout_beside_a_locked_own_key(self):
-        self.leave_c_locked()
+        self.leave_locked(Put(self.c, ""))
         own = [Put(self.c, "") if n == 1 else self.order(self.b) for n in range(40)]
         self.assert_sold([self.sell(each, 1) for each in own], {1: KeyLocked})
 
-    def test_a_shared_lock_on_an_own_key_fails_only_its_call(self):
-        self.leave_c_locked(Get(self.c))
-        own = [Put(self.c, "") if n == 5 else self.order(self.b) for n in range(8)]
-        self.assert_sold([*map(self.sell, own)], {5: KeyLocked})
+    def test_shared_locks_on_own_keys_fail_only_their_calls(self):
+        own = [self.order(self.c) for _ in range(16)]
+        self.leave_locked(*[Get(each.key) for each in own[8:]])
+        self.assert_sold([*map(self.sell, own)], dict.fromkeys(range(8, 16), KeyLocked))
+
+    def test_the_probe_for_shared_locks_deletes_no_key(self):
+        key = "n"
+        self.assertEqual(self.put(key, "7"), 1)
+        self.leave_locked(Get(self.c))
+        own = self.order(self.b), Increment(key), Put(self.c, "")
+        self.assert_sold([*map(self.sell, own)], {2: KeyLocked})
+        self.assertEqual(self.get(key), b"8")
+
+    def test_a_call_that_is_cancelled_before_the_client_connects_is_left_out(self):
+        self.client = self.cluster.client()
+        calls = [self.sell() for _ in range(4)]
+        self.cluster.run(0.0001)
+        calls[2].cancel()
+        self.assert_sold(calls, {2: CancelledError})
 
     def test_the_first_calls_of_a_client_share(self):
         self.client = self.cluster.client()
@@ -190,7 +203,7 @@ class SharingTests(SaleCase):
         self.assert_sold(calls)
 
     def test_a_locked_own_key_fails_only_its_call(self):
-        self.leave_c_locked()
+        self.leave_locked(Put(self.c, ""))
         own = [Put(self.c, "") if n == 7 else self.order(self.b) for n in range(8)]
         self.assert_sold([*map(self.sell, own)], {7: KeyLocked})
         self.assertIn(21, self.sent)
