@@ -162,8 +162,12 @@ class ShellTests(SynchronousTestCase):
         self.processes.kvcli("put", "a", "0")
         kvcli = shlex.join((*KVCLI, f"--peers={self.processes.peers}"))
         terminal = Terminal(("bash", "--norc"), str(home))
-        for words in ("import ~/a.env 2>&1 | cat >~/log", "delete --prefix=a 2>/dev/null"):
-            terminal.type(f"{kvcli} {words}; echo end$PIPESTATUS\n", "? [y/N]: ")
+        for line in (
+            f"KVTWIST_CONFIRM=wait {kvcli} import ~/a.env 2>&1 | cat >~/log",
+            f"{kvcli} import ~/a.env 2>~/log",
+            f"{kvcli} delete --prefix=a 2>/dev/null",
+        ):
+            terminal.type(f"{line}; echo end$PIPESTATUS\n", "? [y/N]: ")
             terminal.type("what\n", "? [y/N]: ")
             self.assertIn("\nend1", terminal.type(CTRL_D, "end1"))
         self.assertEqual(self.processes.kvcli("get", "a").stdout, b"0\n")
