@@ -4,7 +4,7 @@ To TCP this is a protocol, and to the protocol above it is a transport. That pro
 after the TLS handshake, so no byte of a stranger reaches it.
 
 Twisted has such a layer, too. It writes each piece by itself, and it needs pyOpenSSL in every
-client (docs/internals/design.md).
+client (docs/internals/rejected.md).
 
 Flow control needs nothing here: the protocol is the producer of the TCP transport, and pauses it.
 """

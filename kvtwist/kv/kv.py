@@ -84,10 +84,12 @@ Range = tuple[bytes, bytes | None, bytes | None]
 
 
 class KV(View):
-    """The operations on keys. `kvtwist.client.Client` describes those that it shares.
+    """Reads and writes keys, for `kvtwist.client.Client` and the recipes.
 
-    An invalid argument raises at once, and any other error fails the Deferred. A *consistency* is
-    that of a command, so reads are linearizable by default. A *fence* is the first condition.
+    A method that `Client` has too is documented there. An invalid argument raises at once, and any
+    other error fails the Deferred. A *consistency* is passed to the wire command unchanged, and its
+    default makes a read linearizable. A *fence* is the condition on a lock's key that a write with
+    ``held=`` carries. It comes before the caller's own conditions.
 
     :param connect: makes new connections to the program's addresses.
     """

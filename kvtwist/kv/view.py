@@ -64,9 +64,11 @@ class View:
         return view
 
     def detached(self) -> Self:
-        """Return a view that does not keep the client open, for a call whose trace does that.
+        """Return a copy of this view that does not prevent the client's garbage collection.
 
-        The traceback of an error can hold such a view in a reference cycle.
+        A client closes its connections when the program drops it. An error's traceback can keep a
+        call's view in a reference cycle, which would delay that. While the call runs, its `Trace`
+        keeps the client alive instead.
         """
         view = self.view(self.prefix, self.timeout_seconds)
         view.origin = None

@@ -1,7 +1,8 @@
 """The control plane of a node with a disk: it brings the replicas to what the cluster map says.
 
 On every node it follows the map, reconfigures the groups that the node leads, and reports on them.
-On the leader of the meta group it also changes the map. Requests never wait for any of this.
+On the leader of the meta group it also changes the map. Requests wait for it only during a switch
+of the layout.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ The map changes for three reasons:
 2. Somebody has asked for it (`kvtwist.core.controller.members`).
 3. It follows from what the members report (`kvtwist.core.controller.planner`).
 
-Nothing waits for the meta group: partitions elect leaders and serve requests without it. A node
-whose replica of the meta group has stopped goes on with the map that it has.
+Partitions elect leaders and serve requests without the meta group, except during a switch of the
+layout. A node whose replica of the meta group has stopped goes on with the map that it has.
 """
 
 from __future__ import annotations

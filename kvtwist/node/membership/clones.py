@@ -128,7 +128,10 @@ class CloneCheck:
         return b64encode(lineage.encode(table)).decode() if table[history.me] else ""
 
     def link_changed(self, link: Link) -> None:
-        """`hear` a node that has refused this one."""
+        """Check whether a peer has refused *link* because it takes this node for an old copy.
+
+        The refusal carries the peer's evidence, which `hear` judges.
+        """
         if link.refused is None or self._cluster.topology is None:
             return
         try:

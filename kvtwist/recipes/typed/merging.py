@@ -147,7 +147,11 @@ def _removed(stored: Any, before: Any, after: Any) -> Iterator[tuple[Any, Any]]:
 def _check_removals(
     stored: list[Any], before: list[Any], removed: set[int], kept: Iterable[int], path: _Path
 ) -> None:
-    """Refuse to choose between elements that differ only in their unknown parts."""
+    """Raise `ValueError` if it is unclear which element of a stored list the program has removed.
+
+    That is so if a removed and a kept element differ only in fields that the program's type lacks.
+    A guess could delete the wrong element's fields.
+    """
     by_text: dict[str, dict[str, int]] = {}
     for at in sorted(removed):
         by_text.setdefault(_text(before[at]), {})[_text(stored[at])] = at

@@ -1,7 +1,7 @@
 """One HTTP/1.1 connection to a member, with or without TLS. It has one request at a time.
 
 Twisted's client takes several turns of the reactor for a request, and needs pyOpenSSL for TLS. h11
-costs too much (docs/internals/design.md).
+costs too much (docs/internals/rejected.md).
 """
 
 from __future__ import annotations
