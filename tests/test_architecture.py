@@ -250,6 +250,20 @@ class DocumentTests(SynchronousTestCase):
         }
         self.assertEqual(missing, set())
 
+    def test_the_internals_name_folders_and_files_that_exist(self) -> None:
+        """There a name can be the end of a path, because its folder follows from the sentence."""
+        folders = ("kvtwist", "tests", "benchmarks", "docs", "contrib", "examples", ".ci")
+        found = [*CHECKOUT.iterdir(), *(p for f in folders for p in (CHECKOUT / f).rglob("*"))]
+        listing = "".join(f"/{p.relative_to(CHECKOUT)}{'/' * p.is_dir()}\n" for p in found)
+        named = {
+            (path, name)
+            for path, text in texts("docs/internals").items()
+            for name in re.findall(r"`([a-z_][a-z\d_/]*(?:/|\.(?:py|js|toml|yml)))`", text)
+            if path != "CHANGELOG.md"
+        }
+        self.assertIn(("ARCHITECTURE.md", "core/raft/"), named)
+        self.assertEqual({each for each in named if f"/{each[1]}\n" not in listing}, set())
+
 
 class PackageTests(SynchronousTestCase):
     """The rules, on the package."""

@@ -1,4 +1,4 @@
-"""The README's figures are those of ``docs/reference/performance.md``."""
+"""The README's figures are those of the manual."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 CHECKOUT = Path(__file__).resolve().parent.parent
 
 
-def measured(section, row):
+def measured(section, row, path="docs/reference/performance.md"):
     """The medians in each table row of *section* that is named *row*, from left to right."""
-    page = (CHECKOUT / "docs/reference/performance.md").read_text("utf-8")
+    page = (CHECKOUT / path).read_text("utf-8")
     (text,) = (each for each in page.split("\n## ") if each.startswith(f"{section}\n"))
     lines = (each for each in text.splitlines() if each.startswith(f"| {row} |"))
     return [[cell.split()[0] for cell in line.split("|")[2:-1]] for line in lines]
@@ -43,3 +43,7 @@ class FigureTests(SynchronousTestCase):
         self.assert_says(f"drain {measured('Queues', 'kvtwist, asyncio')[0][0]} jobs a second")
         for peer in ("procrastinate 3.10", "pgqueuer 1.6"):
             self.assert_says(f"{measured('Queues', peer)[0][1]} times {peer.split()[0]}'s")
+
+    def test_sharding(self):
+        [(_, puts, *_)] = measured("What more nodes gain", "24", "docs/operations/sizing.md")
+        self.assert_says(f"24 nodes allow {puts} times the puts of three")
