@@ -15,8 +15,9 @@
    does not have, and that its leader does not run, is aborted or over: its intents are discarded.
 4. **A commit names the entry of each vote.** A `Prepare` that arrives again after `Resolve` makes
    another intent, which can only be discarded.
-5. **Each answer passes the session at `Commit`**, also a failure. A retry is prepared like a new
-   transaction, and may fail because of its own first attempt: the stored answer wins.
+5. **Each answer passes the session at `Commit`**, also a failure. A retry that begins before the
+   first `Commit` is applied is prepared like a new transaction, and may fail because of its own
+   first attempt: the stored answer wins.
 6. **Nothing refuses `Resolve` or `Forget`.**
 """
 
