@@ -1,7 +1,8 @@
 """A cache of the records of one partition that were read or changed last.
 
 The engine has a cache too. But there a record must be found, copied, verified and decoded at each
-use, and each put must count the previous one. Here a record costs one look-up.
+use, and the counts of keys and bytes need each record that a put replaces. Here a record costs one
+look-up.
 
 **Invariant:** the cache has the same record as the database, or none. The owner ensures this
 (`kvtwist.storage.records`): only the owner changes these records. It puts a changed record here
