@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes.ledger import Violation
@@ -49,8 +51,9 @@ class AccidentTests(RunCase):
 
     def test_late_reads(self):
         disks = DiskQuality(cold=0.5, late=0.5, late_seconds=1.0)
-        load = {"keys": 8, "counters": 4, "lanes": 3, "chaos_seconds": 4.0}
-        for seed in range(4, 7):  # a stale fetch passes about one seed in eight
+        # Puts rarely wait for a fetch. With mostly counters, a stale one passes one seed in four.
+        for (keys, counters), seed in product(((1, 8), (8, 4)), range(4, 7)):
+            load = {"keys": keys, "counters": counters, "lanes": 3, "chaos_seconds": 4.0}
             plan = Plan(seed, partitions=1, disks=disks, recent_bytes=0, **load)
             self.assertGreater(self.counts_of(plan)["disk: late reads"], 0)
 
