@@ -269,7 +269,13 @@ def shared_results_are_mixed_up(patch: Patch) -> None:
 
 @MUTANTS.add
 def shared_unknown_is_repeated(patch: Patch) -> None:
-    """A shared commit without an answer counts as not done, and its calls go separately."""
+    """A shared commit without an answer counts as not done, and its calls wait again."""
+    patch.replace(group_commit, "NotDone", instead(KvtwistError))
+
+
+@MUTANTS.add
+def shared_unknown_is_sent_apart(patch: Patch) -> None:
+    """A shared transaction without an answer counts as not done, and its calls go separately."""
     patch.replace(hot_transactions, "NotDone", instead(KvtwistError))
 
 

@@ -76,6 +76,7 @@ FOUND_BY = {
     "later_revisions_count": "strict_serializability",
     "shared_results_are_mixed_up": "strict_serializability",
     "shared_unknown_is_repeated": "strict_serializability",
+    "shared_unknown_is_sent_apart": "strict_serializability",
     "snapshot_omits_intents": "same_",
     "orphans_stay": "no_key_stays_locked",
     "backup_of_any_moment": "backups_are_whole",
@@ -116,7 +117,8 @@ ACTIONS = {
     "all_count_as_unchanged": ("reread",),
     "later_revisions_count": ("reread",),
     "shared_results_are_mixed_up": ("hot_transfers",),
-    "shared_unknown_is_repeated": ("hot_transfers",),
+    "shared_unknown_is_repeated": ("updates",),
+    "shared_unknown_is_sent_apart": ("hot_transfers",),
 }
 """All that the clients do in the runs with these."""
 
