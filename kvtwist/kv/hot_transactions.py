@@ -208,8 +208,9 @@ class HotTransactions(GroupCommit[_Call]):
             queue = self._queue_of.pop(min(common))
             while waiting := self.queues.waiting([queue]):
                 waiting[0].has_waited = True
-                if (ahead := self.queues.holders.get(queue)) and ahead.batch:
-                    self.release(ahead.batch)
+                # Not the batch of the holding call, which may have moved on to a half of it.
+                if ahead := next((each for each in self._batches if queue in each.keys), None):
+                    self.release(ahead)
                 else:
                     self._take(queue)
 

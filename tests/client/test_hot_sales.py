@@ -124,6 +124,29 @@ class SharingTests(SaleCase):
         calls = [self.sell(Increment("text") if n == 4 else None, 1) for n in range(128)]
         self.assert_sold(calls, {4: NotANumber})
 
+    def test_callers_retry_at_once_after_a_refusal_at_their_deadline(self):
+        """The halves fail without being sent, while the refused commit still holds the queue."""
+
+        def answered(request, answer, before=SingleAttempt.answered):
+            patch.restore()
+            waiting.extend(self.sell(seconds=deadline - clock.now) for _ in range(2))
+            clock.now = deadline  # the client's event loop was blocked
+            before(request, answer)
+
+        def retry(result):
+            return self.sell() if result is Unavailable else result
+
+        self.put("text", "text")
+        clock, waiting = self.cluster.network.clock, []
+        deadline = clock.now + 2
+        patch = self.patch(SingleAttempt, "answered", answered)
+        calls = [self.sell(Increment("text") if n == 4 else None, 2) for n in range(8)]
+        for each in calls:
+            each.addCallback(retry)
+        self.cluster.run(3)
+        self.assertEqual(len(waiting), 2)
+        self.assert_sold([*calls, *[each.addCallback(retry) for each in waiting]])
+
     def test_a_cancelled_call_fails_alone(self):
         calls = [self.sell() for _ in range(8)]
         calls[1].cancel()
