@@ -34,7 +34,9 @@ class RestrictedUserTests(EtcdCase):
         old = self.client(Gateways(self.processes, self.url, 1, twistd))
         keys = [f"ttl/{number}" for number in range(900)]
         for writer, reader, value in ((old, new, b"old"), (new, old, b"new")):
-            await writer.put_many(dict.fromkeys(keys, value), ttl_seconds=86_400)
+            # In one burst, puts wait for etcd until they are sent again, and take a second place.
+            for at in range(0, len(keys), 30):
+                await writer.put_many(dict.fromkeys(keys[at : at + 30], value), ttl_seconds=86_400)
             found = (await reader.get_many(keys)).values()
             self.assertEqual({(x.value, x.ttl_seconds > 80_000) for x in found}, {(value, True)})
         records = self.keys_by_lease("kvtwist/data/ttl/")
