@@ -1,7 +1,6 @@
 """Tells ``twistd`` that there are ``kvnode``, ``kvredis`` and ``kvhttp``.
 
-Only literals, because whatever is raised here is swallowed by Twisted's search for plugins: the
-commands would be missing without a word.
+It has only literals, because Twisted skips a plugin that raises, and the commands would be missing.
 """
 
 from twisted.application.service import ServiceMaker

@@ -10,8 +10,7 @@ group all get the members of the first.
 1. **Repairs.** A replica that is lost, has stopped, or is on a leaving member must go. So must one
    on a full or slow member, if it keeps a shared log from spreading out. A row with too few voters
    gets new ones. The rows with the fewest present voters come first.
-2. **Moves** to the members of the target, small partitions first. They wait while any row lacks a
-   present voter.
+2. **Moves** to the members of the target. They wait while any row lacks a present voter.
 
 **Pace.** A row under way does not change again, unless a wanted replica has failed. `COPIES_MAX`
 limits the copies of each member. A change without a copy has no limit.
