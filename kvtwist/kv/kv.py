@@ -62,6 +62,7 @@ from kvtwist.kv.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.kv.sending.bulk_request import BulkRequest
 from kvtwist.kv.sending.cluster_clock import Bounds, ClockReader
 from kvtwist.kv.sending.links import Links
+from kvtwist.kv.sending.shared_addresses import without_aliases
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.snapshots.copy import RangeCopy, snapshot
 from kvtwist.kv.snapshots.rounds import ChangeProbe, Rounds
@@ -339,7 +340,7 @@ class KV(View):
         return ChangeProbe(self._rounds(ranges, True))
 
     async def topology(self) -> PartitionMap:
-        return await self.runner.topology(self.timeout_seconds, is_fresh=True)
+        return without_aliases(await self.runner.topology(self.timeout_seconds, is_fresh=True))
 
     async def ask(
         self, address: Address, command: type[amp.Command], arguments: Values, seconds: float

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import cycle
 
 from twisted.internet.defer import Deferred
@@ -15,6 +16,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.status.status import status_object
 from kvtwist.endpoint import Dialer, OneProtocol
 from kvtwist.errors import Forbidden, NotDone, UnknownCommand
+from kvtwist.kv.sending.maps import Maps
 from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.node.port.tunnels import Tunnels
 from kvtwist.testing.garbage import uncollected
@@ -354,6 +356,45 @@ class MoveTests(ReachCase):
 
     def test_new_addresses(self):
         self.assert_follows({2: 8, 3: 9})
+
+    def test_a_member_takes_the_address_of_a_dead_one(self):
+        """The map then has both at that address."""
+        for moved, dead in ((2, 3), (3, 2)):
+            self.found()
+            before = self.cluster.client()
+            self.result(before.put_many(KEYS))
+            self.cluster.crash(dead)
+            self.move({moved: dead})
+            self.cluster.run(20)
+            shared = Address(ip_of(dead), PORT)
+            for client in (before, self.cluster.client()):
+                self.assert_works(client)
+                found = self.result(client.topology())
+                self.assertIn(f"node-{moved}", [each.name for each in found.leaders])
+                self.assertEqual([each.address for each in found.members[1:]], [shared] * 2)
+                self.assertEqual(self.result(client.status(shared))["name"], f"node-{moved}")
+
+    def test_a_map_that_has_only_half_of_a_swap(self):
+        """Its sender has not heard that node-3 has moved too, and suspects nobody."""
+
+        def ask(maps, link, before=Maps.ask):
+            def outdated(found):
+                members = (*found.members[:2], replace(found.members[2], address=shared))
+                named = {each.name: each for each in members}
+                rows = tuple(tuple(named[each.name] for each in row) for row in found.replicas)
+                leaders = tuple(named[each.name] for each in found.leaders)
+                return replace(found, members=members, replicas=rows, leaders=leaders)
+
+            return Deferred.fromCoroutine(before(maps, link)).addCallback(outdated)
+
+        self.found()
+        self.move({2: 3, 3: 2})
+        self.cluster.run(20)
+        shared = Address(ip_of(3), PORT)
+        self.patch(Maps, "ask", ask)
+        client = self.cluster.client()
+        self.assertEqual(len({each.name for each in self.result(client.topology()).leaders}), 3)
+        self.assert_works(client)
 
     def test_a_request_goes_to_its_member(self):
         """Even before the client has the new map."""

@@ -23,6 +23,7 @@ from kvtwist.errors import KvtwistError, NoAnswer, NotSent, OutcomeUnknown, Refu
 from kvtwist.kv.sending.cluster_choice import ClusterChoice
 from kvtwist.kv.sending.links import Links, log_if_bug
 from kvtwist.kv.sending.retries import attempt_seconds, pause_seconds
+from kvtwist.kv.sending.shared_addresses import with_aliases
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.link import Link
@@ -93,7 +94,7 @@ class Maps:
 
     def install(self, found: PartitionMap) -> PartitionMap:
         """Take in a map from any node. Returns the one that holds now."""
-        links = self._links
+        links, found = self._links, with_aliases(found)
         known = links.followed or found
         is_same = found.cluster_id == known.cluster_id
         if is_same and found.epoch < known.epoch and (self.current or links.reaches_a_member):
