@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from io import StringIO
 from itertools import cycle
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
@@ -11,6 +14,9 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.files.backup import backup
+from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.show import Printer
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.status.status import status_object
@@ -330,6 +336,13 @@ class MoveTests(ReachCase):
             self.cluster.start_node(number, listen=Address(ip_of(place), PORT))
         self.cluster.run(6.0)
 
+    def assert_backs_up(self, client):
+        printer, path = Printer(as_json=True), Path(self.enterContext(TemporaryDirectory()), "all")
+        printer.object = (summaries := []).append
+        host, progress = self.network.host(CLIENT_IP), ProgressLine(StringIO())
+        self.result(backup(host, client, printer, path, False, 0, progress))
+        self.assertEqual([each["keys"] for each in summaries], [len(KEYS)])
+
     def assert_follows(self, places):
         self.found()
         busy, idle = self.cluster.client(), self.cluster.client()
@@ -373,6 +386,19 @@ class MoveTests(ReachCase):
                 self.assertIn(f"node-{moved}", [each.name for each in found.leaders])
                 self.assertEqual([each.address for each in found.members[1:]], [shared] * 2)
                 self.assertEqual(self.result(client.status(shared))["name"], f"node-{moved}")
+            self.assert_backs_up(before)
+
+    def test_an_idle_client_dials_both_members_of_one_address(self):
+        self.found()
+        self.cluster.crash(2)
+        self.move({3: 2})
+        client = self.cluster.client(1)
+        self.cluster.run(5)
+        self.cluster.crash(1)
+        self.cluster.run(1)
+        self.cluster.start_node(1)
+        self.cluster.run(10)
+        self.assert_works(client)
 
     def test_a_map_that_has_only_half_of_a_swap(self):
         """Its sender has not heard that node-3 has moved too, and suspects nobody."""
@@ -395,6 +421,12 @@ class MoveTests(ReachCase):
         client = self.cluster.client()
         self.assertEqual(len({each.name for each in self.result(client.topology()).leaders}), 3)
         self.assert_works(client)
+        self.assert_backs_up(client)
+        reports = []
+        client._kv.links.on_call = reports.append
+        for key in KEYS:
+            self.result(client.get(key))
+        self.assertEqual({each.address for each in reports if each.node != "node-1"}, {shared})
 
     def test_a_request_goes_to_its_member(self):
         """Even before the client has the new map."""

@@ -1,8 +1,11 @@
 """Gives each member a route of its own, even if the map has several members at one address.
 
 That happens when a member takes over the address of another one, which is down, or has moved
-without the map's sender hearing of it. The client has one route for each address, so all but one of
-those members get an *alias*: an address that dials the same port, but does not equal the original.
+out of reach of the node that sent the map. The client has one route for each address, so all but
+one of those members get an *alias*: an address that dials the same port, but is not equal.
+
+Programs see real addresses. Only `ask_leader` can return an alias, because backups use its result
+to ask that member again.
 """
 
 from __future__ import annotations
@@ -17,11 +20,24 @@ from kvtwist.core.cluster.topology import Member
 
 @dataclass(frozen=True, slots=True)
 class _Alias(Address):
+    """It can be sorted together with real addresses."""
+
     member: str
+
+    def __lt__(self, other: Address) -> bool:
+        return real_address(self) < real_address(other)
+
+    def __gt__(self, other: Address) -> bool:
+        return real_address(self) > real_address(other)
+
+
+def real_address(address: Address) -> Address:
+    """Return the address for which an alias stands, or else *address* itself."""
+    return Address(address.host, address.port) if isinstance(address, _Alias) else address
 
 
 def with_aliases(found: PartitionMap) -> PartitionMap:
-    """Return the map with distinct addresses. If possible, no suspect keeps a shared one."""
+    """Return the map with distinct addresses. A member that is not suspected keeps the real one."""
     suspects_first = sorted(found.members, key=lambda each: each.name not in found.suspects)
     owners = {each.address: each.name for each in suspects_first}
 
@@ -35,7 +51,7 @@ def with_aliases(found: PartitionMap) -> PartitionMap:
 
 def without_aliases(found: PartitionMap) -> PartitionMap:
     """Return the map as its node has sent it."""
-    return _with_addresses(found, lambda each: Address(each.address.host, each.address.port))
+    return _with_addresses(found, lambda each: real_address(each.address))
 
 
 def _with_addresses(found: PartitionMap, address_of: Callable[[Member], Address]) -> PartitionMap:
