@@ -22,6 +22,7 @@ RELEASES = {
     "0.4.0": "bcdd5f67",
     "0.5.0": "e666a6cd",
     "0.6.0": "c766e07e",
+    "0.7.0": "a4e3761b",
 }
 """The commit of each."""
 REPOSITORY = Path(__file__).resolve().parents[2]

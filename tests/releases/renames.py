@@ -2,10 +2,7 @@
 
 import re
 
-RENAMES = (
-    (r"kv\.transactions import _home$", "kv.hot_transactions import home_of as _home"),
-    (r"\(transaction, arguments, deadline\)", "(transaction, arguments, *rest)"),
-)
+RENAMES = ()
 """Pairs of a regular expression and its replacement."""
 
 
