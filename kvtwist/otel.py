@@ -6,7 +6,8 @@ for messaging.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import inspect
+from collections.abc import Callable, Sequence
 from time import time_ns
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from kvtwist import __version__
 from kvtwist.api.records import CallReport
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
 from kvtwist.recipes.queues.model.failures import type_name
+from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, TraceContext
 
 try:
@@ -53,6 +55,11 @@ class Telemetry(JobTracer):
     It also gives each attempt of a job a span in the trace that has put the job.
 
     :param include_keys: Whether spans get keys, the ids of jobs, and the text of kvtwist's errors.
+        The names of queues then begin with their client's prefix, also in metrics.
+    :param queue_name: A function that gets the client's prefix and a queue's name, and returns the
+        queue's name in spans and metrics. It must not block.
+    :param trace_per_attempt: Whether each attempt begins a new trace, which links to the span that
+        has put the job. The worker's sampler then decides whether it is recorded.
     :param tracer_provider: Where the spans go. The default is the global provider.
     :param meter_provider: Where the histogram goes. The default is the global provider.
     """
@@ -61,10 +68,16 @@ class Telemetry(JobTracer):
         self,
         *,
         include_keys: bool = False,
+        queue_name: Callable[[str, str], str] | None = None,
+        trace_per_attempt: bool = False,
         tracer_provider: trace.TracerProvider | None = None,
         meter_provider: metrics.MeterProvider | None = None,
     ) -> None:
+        if queue_name is not None:
+            _check_queue_name(queue_name)
         self._include_keys = include_keys
+        self._queue_name = queue_name
+        self._trace_per_attempt = trace_per_attempt
         self._tracer = trace.get_tracer("kvtwist", __version__, tracer_provider)
         meter = metrics.get_meter("kvtwist", __version__, meter_provider)
         self._messaging = {
@@ -128,17 +141,18 @@ class Telemetry(JobTracer):
             "kvtwist.partition": call.partition,
         }
         if self._include_keys:
-            details["kvtwist.key"] = call.key.decode(errors="backslashreplace")
+            details["kvtwist.key"] = _text(call.key)
             details["kvtwist.retry_reason"] = call.retry_reason
         return {name: value for name, value in details.items() if value is not None}
 
-    def _send_span(self, queue: bytes, ids: Sequence[str]) -> JobSpan:
+    def _send_span(self, queue: Layout, ids: Sequence[str]) -> JobSpan:
         details = {"messaging.batch.message_count": len(ids)} if len(ids) > 1 else {}
         return self._job_span("send", queue, ids, details, kind=trace.SpanKind.PRODUCER)
 
-    def _process_span(self, queue: bytes, id: str, attempt: int, sender: TraceContext) -> JobSpan:
-        parent = _extracted(sender)
-        linked = (each.get_span_context() for each in (parent, trace.get_current_span()))
+    def _process_span(self, queue: Layout, id: str, attempt: int, sender: TraceContext) -> JobSpan:
+        send = _extracted(sender)
+        parent = trace.INVALID_SPAN if self._trace_per_attempt else send
+        linked = (each.get_span_context() for each in (send, trace.get_current_span()))
         return self._job_span(
             "process",
             queue,
@@ -152,15 +166,26 @@ class Telemetry(JobTracer):
     def _remote_span(self, context: TraceContext) -> JobSpan:
         return JobSpan(context, lambda: _enter(_extracted(context)), lambda _: None)
 
+    def _exported_name(self, queue: Layout) -> str:
+        """Return the queue's name for spans and metrics. A prefix may identify a user."""
+        prefix = queue.client_prefix
+        own = queue.name.removeprefix(prefix)
+        if self._queue_name is None:
+            return _text(queue.name if self._include_keys else own)
+        name: object = self._queue_name(_text(prefix), _text(own))
+        if not isinstance(name, str):
+            raise TypeError(f"queue_name must return a str, not {type(name).__name__}")
+        return name
+
     def _job_span(
         self,
         operation: str,
-        queue: bytes,
+        queue: Layout,
         ids: Sequence[str],
         details: dict[str, Any],
         **options: Any,
     ) -> JobSpan:
-        name, start_ns = queue.decode(errors="backslashreplace"), time_ns()
+        name, start_ns = self._exported_name(queue), time_ns()
         attributes = {
             "messaging.system": "kvtwist",
             "messaging.operation.name": operation,
@@ -187,6 +212,19 @@ class Telemetry(JobTracer):
             f"{operation} {name}", attributes=attributes | details, start_time=start_ns, **options
         )
         return JobSpan(_injected(span), lambda: _enter(span), record)
+
+
+def _check_queue_name(function: Callable[[str, str], str]) -> None:
+    try:
+        inspect.signature(function).bind("prefix", "name")
+    except TypeError as error:
+        raise TypeError(f"queue_name is a function of a prefix and a name: {error}") from None
+    except ValueError:  # some built-in functions have no signature
+        pass
+
+
+def _text(key: bytes) -> str:
+    return key.decode(errors="backslashreplace")
 
 
 def _enter(span: trace.Span) -> None:

@@ -18,7 +18,7 @@ from kvtwist.otel import BUCKETS_SECONDS, Telemetry
 from tests.client.node_thread import NodeThread
 
 
-class TelemetryTests(SynchronousTestCase):
+class TelemetryCase(SynchronousTestCase):
     def setUp(self):
         self.node, exporter = NodeThread(), InMemorySpanExporter()
         self.addCleanup(self.node.stop)
@@ -31,6 +31,11 @@ class TelemetryTests(SynchronousTestCase):
         meters = MeterProvider([self.reader], shutdown_on_exit=False)
         return Telemetry(tracer_provider=self.tracers, meter_provider=meters, **options)
 
+    def named(self, name):
+        return [each for each in self.spans() if each.name == name]
+
+
+class TelemetryTests(TelemetryCase):
     def assert_children_of_their_keys(self, count):
         names = {each.context.span_id: each.name for each in self.spans()}
         calls = [each for each in self.spans() if each.kind is SpanKind.CLIENT]
@@ -98,9 +103,6 @@ class TelemetryTests(SynchronousTestCase):
         with blocking.Client(self.node.peers, on_call=lambda _: go.wait()) as kv:
             self.assertEqual([kv.increment("k").number for _ in range(3)], [1, 2, 3])
             go.set()
-
-    def named(self, name):
-        return [each for each in self.spans() if each.name == name]
 
     def test_each_attempt_is_in_the_trace_that_has_put_its_job(self):
         def handle(job):

@@ -95,9 +95,9 @@ class _NewJob:
 
 def _send_spans(tracer: JobTracer, jobs: Sequence[_NewJob]) -> list[JobSpan]:
     """Begin one span for the jobs of each queue."""
-    by_queue: dict[bytes, list[_NewJob]] = {}
+    by_queue: dict[Layout, list[_NewJob]] = {}
     for job in jobs:
-        by_queue.setdefault(job.source.layout.name, []).append(job)
+        by_queue.setdefault(job.source.layout, []).append(job)
     for queue, own in by_queue.items():
         span = begin_span(
             own[0].source.kv.links.log,

@@ -106,7 +106,7 @@ class Attempt:
         """Note that the program gets the job."""
         self.fire(Event.BEGIN)
         if isinstance(tracer := self.source.kv.links.on_call, JobTracer):
-            queue, sender = self.source.whole.name, (self.note.traceparent, self.note.tracestate)
+            queue, sender = self.source.whole, (self.note.traceparent, self.note.tracestate)
             self.span = begin_span(
                 self.source.kv.links.log,
                 tracer._process_span,

@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeAlias
 
 from kvtwist.api.records import CallReport
 from kvtwist.kv.log import Log
+from kvtwist.recipes.queues.model.layout import Layout
 
 TraceContext: TypeAlias = tuple[str, str]
 """The values of the W3C headers ``traceparent`` and ``tracestate``. Either can be empty."""
@@ -36,11 +37,11 @@ class JobTracer:
     def __call__(self, call: CallReport) -> None:
         raise NotImplementedError
 
-    def _send_span(self, queue: bytes, ids: Sequence[str]) -> JobSpan:
+    def _send_span(self, queue: Layout, ids: Sequence[str]) -> JobSpan:
         """Begin the span of a commit that adds these jobs, below the current span."""
         raise NotImplementedError
 
-    def _process_span(self, queue: bytes, id: str, attempt: int, sender: TraceContext) -> JobSpan:
+    def _process_span(self, queue: Layout, id: str, attempt: int, sender: TraceContext) -> JobSpan:
         """Begin the span of an attempt."""
         raise NotImplementedError
 
