@@ -381,6 +381,7 @@ class Queue(NamedQueue, HasTypedJobs):
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
+        keep_context: bool = False,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -403,6 +404,8 @@ class Queue(NamedQueue, HasTypedJobs):
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
             the worker, and is raised here. This is for tests.
+        :param keep_context: if true, later jobs get the context variables that a plain handler
+            sets. See docs/guides/workers.md#context-variables.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -420,7 +423,7 @@ class Queue(NamedQueue, HasTypedJobs):
         _check_stop(stop)
         source, variables = self._twisted()._source, copy_context()
         worker = local_worker(
-            source, options, lambda job: start(lambda: handle(Job(job)), variables)
+            source, options, lambda job: start(lambda: handle(Job(job)), variables, keep_context)
         )
         await work_until_stopped(worker, stop)
 

@@ -11,11 +11,13 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.aio import django_jobs
+from kvtwist.recipes.queues.working import stacks
 from kvtwist.recipes.queues.working.handlers import Running, check_result
+from kvtwist.recipes.queues.working.variables import task_context
 from kvtwist.recipes.queues.working.worker import Stoppable
 
 
-def start(call: Callable[[], object], variables: Context) -> Running:
+def start(call: Callable[[], object], variables: Context, keeps: bool = False) -> Running:
     result: Deferred[object] = Deferred()
 
     async def run() -> object:
@@ -33,9 +35,9 @@ def start(call: Callable[[], object], variables: Context) -> Running:
             outcome = Failure()
         result.callback(outcome)  # of a failure, its errback
 
-    task = asyncio.get_running_loop().create_task(run(), context=variables.copy())
+    task = asyncio.get_running_loop().create_task(run(), context=task_context(variables, keeps))
     task.add_done_callback(ended)
-    return Running(result, task.cancel)
+    return Running(result, task.cancel, stack=lambda: stacks.of_coroutine(task.get_coro()))
 
 
 async def work_until_stopped(worker: Stoppable, stop: asyncio.Event | None) -> None:

@@ -34,6 +34,7 @@ from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.handlers import Running
 from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.recipes.queues.working.worker import (
     GRACE_SECONDS,
     Worker,
@@ -261,6 +262,7 @@ class Queue(NamedQueue, HasTypedJobs):
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
+        keep_context: bool = False,
         stop: threading.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -283,6 +285,8 @@ class Queue(NamedQueue, HasTypedJobs):
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
             the worker, and is raised here. This is for tests.
+        :param keep_context: if true, later jobs get the context variables that a plain handler
+            sets. See docs/guides/workers.md#context-variables.
         :param stop: an event that stops the worker when you set it. On the main thread, SIGTERM and
             Ctrl-C stop it too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -299,10 +303,13 @@ class Queue(NamedQueue, HasTypedJobs):
         checked_function("handle", handle)
         handle = scoped(handle, job_scope, is_async=False)
         _check_stop(stop)
+        # Calls on other threads may have copies of one context, as with `asyncio.to_thread`.
+        is_serial = concurrency == 1 and threading.current_thread() is threading.main_thread()
+        variables = ThreadVariables(is_serial=is_serial, keeps=keep_context)
 
         def make(threads: Threads) -> Worker:
             def start(job: twisted_client.Job) -> Running:
-                return threads.start(partial(handle, Job(job)))
+                return threads.start(partial(handle, Job(job)), variables.run)
 
             return local_worker(self._twisted()._source, options, start)
 
@@ -335,9 +342,12 @@ class Queue(NamedQueue, HasTypedJobs):
         """
         series = checked_series(name, schedule, value, overlap)
         _check_stop(stop)
+        run = ThreadVariables(is_serial=False, keeps=False).run_schedule
 
         def make(threads: Threads) -> Scheduler:
-            return Scheduler(self._twisted()._source, series, lambda f: threads.start(f).result)
+            return Scheduler(
+                self._twisted()._source, series, lambda f: threads.start(f, run).result
+            )
 
         work_until_stopped(make, stop)
 

@@ -6,9 +6,8 @@ import queue
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
@@ -20,11 +19,15 @@ from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
 from kvtwist.forks import notice_fork
+from kvtwist.recipes.queues.working import stacks
 from kvtwist.recipes.queues.working.handlers import Running, check_result
 from kvtwist.recipes.queues.working.worker import Stoppable
 
 LOOK_SECONDS: Final = 0.05
 _THREAD_NAME: Final = "kvtwist-work"
+
+Runner: TypeAlias = Callable[[Callable[[], object]], object]
+"""Makes a call with the context variables that it should have."""
 
 
 class _Inherited(int):
@@ -54,15 +57,26 @@ class Threads:
         self._count = self._idle = 0
         self._abandoned: set[Deferred[object]] = set()
 
-    def start(self, call: Callable[[], object]) -> Running:
+    def start(self, call: Callable[[], object], run: Runner) -> Running:
         result: Deferred[object] = Deferred()
+        ident = 0
+
+        def on_thread() -> object:
+            nonlocal ident
+            ident = threading.get_ident()
+            try:
+                return outcome_of(call, run)
+            finally:
+                ident = 0
+
         if self._idle:
             self._idle -= 1
         else:
             threading.Thread(target=self._run, name=_THREAD_NAME, daemon=_DAEMON).start()
             self._count += 1
-        self._calls.put((call, result))
-        return Running(result, partial(self._abandoned.add, result), is_thread=True)
+        self._calls.put((on_thread, result))
+        abandon = partial(self._abandoned.add, result)
+        return Running(result, abandon, is_thread=True, stack=lambda: stacks.of_thread(ident))
 
     def close(self) -> None:
         for _ in range(self._count):
@@ -70,7 +84,7 @@ class Threads:
 
     def _run(self) -> None:
         for call, result in iter(self._calls.get, None):
-            self._loop.call_soon_threadsafe(self._returned, result, outcome_of(call))
+            self._loop.call_soon_threadsafe(self._returned, result, call())
         django_connections.close_all()
 
     def _returned(self, result: Deferred[object], outcome: object) -> None:
@@ -83,11 +97,11 @@ class Threads:
         result.callback(outcome)  # of a failure, its errback
 
 
-def outcome_of(call: Callable[[], object]) -> object:
-    """Return the result or the `Failure` of *call*, which begins without context variables."""
+def outcome_of(call: Callable[[], object], run: Runner) -> object:
+    """Return the result or the `Failure` of *call*."""
     django_connections.close_old()
     try:
-        return check_result(Context().run(call_with_caches, call))
+        return check_result(run(partial(call_with_caches, call)))
     except BaseException:
         return Failure()
     finally:

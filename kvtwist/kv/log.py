@@ -124,6 +124,7 @@ def write_record(text: str, error: BaseException | None, level: int = logging.WA
 
 
 def _line(subject: str, news: str) -> str:
+    news = " ".join(filter(None, news.splitlines()))
     return f"{_cut(subject, SUBJECT_LETTERS_MAX)} {_cut(news, NEWS_LETTERS_MAX)}"
 
 

@@ -18,19 +18,23 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working.handlers import Running, Start
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.recipes.queues.working.worker import Worker, local_worker
 from kvtwist.workers.group import Group
-from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
+from kvtwist.workers.plan import Consumer, QueueSchedule
 from kvtwist.workers.pool.parent import ProcessPool
 from kvtwist.workers.reporter import reporters_of
 from kvtwist.workers.watchdog import Watchdog
 
 
 def assemble(
-    consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule], threads: Threads | None
+    consumers: Sequence[Consumer],
+    schedules: Sequence[QueueSchedule],
+    variables: ThreadVariables,
+    threads: Threads | None,
 ) -> Group:
     """Call this on the clients' event loop. Without *threads*, local handlers run as tasks."""
-    variables, watchdog = copy_context(), Watchdog()
+    context, watchdog = copy_context(), Watchdog()
     # With the threads of schedules, handlers would have more database connections than slots.
     schedule_threads = None if threads is None else Threads()
 
@@ -39,10 +43,12 @@ def assemble(
         if schedule_threads is not None:
             schedule_threads.close()
 
-    def start(handle: Handler, job: Job) -> Running:
+    def start(consumer: Consumer, job: Job) -> Running:
+        handle, keeps = consumer.handle, consumer.pool.keeps_context
         if threads is None:
-            return aio_work.start(partial(handle, aio.Job(job)), variables)
-        return threads.start(partial(handle, blocking.Job(job)))
+            return aio_work.start(partial(handle, aio.Job(job)), context, keeps)
+        run = partial(consumer.run, variables, job.value)
+        return threads.start(partial(handle, blocking.Job(job)), run)
 
     log, workers, repeats = consumers[0].queue._twisted()._source.kv.links.log, [], []
     listed: dict[Worker, tuple[Source, int]] = {}
@@ -51,11 +57,16 @@ def assemble(
         source = source._replace(policy=source.policy._replace(**each.policy))
         what, most = f"the queue {quoted(source.whole.name)}", source.policy.attempts_max
         slots, attempts = each.options.concurrency, "unlimited" if most == inf else most
-        log.info(f"working on {what}:", f"concurrency {slots}, attempts {attempts}")
-        worker = _worker(source, each, partial(start, each.handle), watchdog)
+        peers = ",".join(map(str, source.kv.links.named))
+        log.info(
+            f"working on {what}:", f"concurrency {slots}, attempts {attempts}, cluster {peers}"
+        )
+        worker = _worker(source, each, partial(start, each), watchdog)
         workers.append((what, worker))
         listed[worker] = source, slots
-    call = maybeDeferred if schedule_threads is None else partial(_step, schedule_threads)
+    call = (
+        maybeDeferred if schedule_threads is None else partial(_step, schedule_threads, variables)
+    )
     for queue, series in schedules:
         what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
         log.info("running", what)
@@ -63,14 +74,16 @@ def assemble(
     return Group(workers, repeats, reporters_of(listed), log, end)
 
 
-def _step(threads: Threads, step: Callable[[], None]) -> Deferred[object]:
+def _step(
+    threads: Threads, variables: ThreadVariables, step: Callable[[], None]
+) -> Deferred[object]:
     def run() -> None:
         try:
             step()
         finally:
             django_connections.close_all()
 
-    return threads.start(run).result
+    return threads.start(run, variables.run_schedule).result
 
 
 def _worker(source: Source, consumer: Consumer, start: Start, watchdog: Watchdog) -> Worker:
@@ -78,6 +91,6 @@ def _worker(source: Source, consumer: Consumer, start: Start, watchdog: Watchdog
     if pool.jobs_per_process:
         children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process)
         return Worker(source, options, children)
-    if pool.owns_process:  # after both times, the job has failed, and all claims are lost
+    if pool.has_watchdog:  # after both times, the job has failed, and all claims are lost
         start = partial(watchdog.watch, start, max(options.timeout_seconds, options.ttl_seconds))
     return local_worker(source, options, start)

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.kv.log import Log
+from kvtwist.recipes.queues.working.pools import SlotFailed
 from kvtwist.recipes.queues.working.worker import Stoppable, Worker
 from kvtwist.workers.reporter import Reporter
 
@@ -77,5 +78,7 @@ class Group:
             reason = str(failure.value) or type(failure.value).__name__
             self._error = WorkerFailed(f"{what} has stopped the worker: {reason}")
             self._error.__cause__ = failure.value
-        if not self._is_stopping:
+        if failure.check(SlotFailed):
+            self.drain()
+        elif not self._is_stopping:
             self.stop()

@@ -29,12 +29,19 @@ def parse_timeouts(texts: Iterable[str], queues: Iterable[str]) -> dict[str, flo
     return _by_queue("--job-timeout", texts, queues, _timeout_seconds, inf)
 
 
-def parse_pool(pool: str, jobs_per_process: str | None, owns_process: bool) -> PoolOptions:
+def parse_pool(
+    pool: str,
+    jobs_per_process: str | None,
+    owns_process: bool,
+    *,
+    no_watchdog: bool,
+    keep_context: bool,
+) -> PoolOptions:
     """:param owns_process: whether the command line of this process has started the worker."""
     if pool != "process":
         if jobs_per_process is not None:
             raise ValueError("--jobs-per-process needs --pool process")
-        return PoolOptions(0, owns_process)
+        return PoolOptions(0, owns_process and not no_watchdog, keep_context)
     if os.name != "posix":
         raise ValueError("--pool process needs Unix's signals and sessions, which Windows lacks")
     if not owns_process:
@@ -42,9 +49,9 @@ def parse_pool(pool: str, jobs_per_process: str | None, owns_process: bool) -> P
             "--pool process repeats the worker's command line for each child, so it does not work "
             "under call_command or from within a program"
         )
-    if jobs_per_process is None:
-        return PoolOptions(inf, True)
-    return PoolOptions(_count(jobs_per_process, 10**9, "--jobs-per-process is N"), True)
+    usage = "--jobs-per-process is N"
+    jobs = inf if jobs_per_process is None else _count(jobs_per_process, 10**9, usage)
+    return PoolOptions(jobs, keeps_context=keep_context)
 
 
 def _timeout_seconds(text: str) -> float:

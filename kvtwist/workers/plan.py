@@ -13,6 +13,7 @@ from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.recipes.queues.typed import TypedQueue
 from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
 
 HANG_SECONDS: Final = 30.0
@@ -27,21 +28,33 @@ class PoolOptions(NamedTuple):
     """Where handlers run.
 
     :ivar jobs_per_process: a child is replaced after so many jobs; 0 for threads or tasks.
-    :ivar owns_process: whether the worker may end its process, unlike under ``call_command``.
+    :ivar has_watchdog: whether the worker ends its process if a handler freezes it.
+    :ivar keeps_context: whether later jobs get the context variables that a job sets.
     """
 
     jobs_per_process: float = 0
-    owns_process: bool = False
+    has_watchdog: bool = False
+    keeps_context: bool = False
 
 
 class Consumer(NamedTuple):
-    """A queue with its handler. *policy* overrides fields of the queue's `Policy`."""
+    """A queue with its handler. *policy* overrides fields of the queue's `Policy`.
+
+    *load* imports the code that a job's value names, before that job gets its context variables.
+    """
 
     queue: Queue
     handle: Handler
     options: Options
     policy: Mapping[str, Any]
     pool: PoolOptions
+    load: Callable[[ThreadVariables, bytes], None] | None = None
+
+    def run(self, variables: ThreadVariables, value: bytes, call: Callable[[], object]) -> object:
+        """Make the *call* of a plain handler, for the job with this *value*."""
+        if self.load is not None:
+            self.load(variables, value)
+        return variables.run(call)
 
 
 class QueueSchedule(NamedTuple):

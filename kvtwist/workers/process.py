@@ -6,7 +6,7 @@ import asyncio
 import io
 import logging
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Final
@@ -14,8 +14,10 @@ from typing import Final
 from kvtwist import aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking import work as blocking_work
+from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 from kvtwist.kv.log import write_record
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.workers import command_line
 from kvtwist.workers.assembly import assemble
 from kvtwist.workers.exit_limit import ExitLimit
@@ -44,13 +46,16 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
         return
     queues = [each.queue for each in consumers] + [each.queue for each in schedules]
     is_brief = all(each.options.until_empty for each in consumers)
-    make = partial(assemble, consumers, () if is_brief else schedules)
+    slots = sum(each.options.concurrency for each in consumers)
+    variables = ThreadVariables(is_serial=slots == 1, keeps=consumers[0].pool.keeps_context)
+    grace_seconds = max(each.options.grace_seconds for each in consumers)
+    make = partial(assemble, consumers, () if is_brief else schedules, variables)
     if all(isinstance(each, blocking.Queue) for each in queues):
-        with serving() as connect:
+        with serving(grace_seconds) as connect:
             blocking_work.work_until_stopped(lambda threads: connect(make(threads)), None, ())
     elif all(isinstance(each, aio.Queue) for each in queues):
         # `asyncio.run` would wait for ever for a handler that hangs.
-        with closing(asyncio.new_event_loop()) as loop, serving() as connect:
+        with closing(asyncio.new_event_loop()) as loop, serving(grace_seconds) as connect:
             loop.run_until_complete(_serve_tasks(lambda: connect(make(None))))
     else:
         raise ConfigurationError(
@@ -66,6 +71,14 @@ def configure_logging() -> None:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     if not logger.level and not logger.isEnabledFor(logging.INFO):
         logger.setLevel(logging.INFO)
+
+
+def warn_of_commas(names: Iterable[str]) -> None:
+    """Warn of arguments that look like Celery's list of queues, but are valid names."""
+    for name in names:
+        if "," in name and not command_line.CHILD:
+            advice = "To serve several queues, separate their names with spaces"
+            write_record(f"{excerpt(name)} is the name of one queue. {advice}", None)
 
 
 def limit_exit(code: int) -> None:

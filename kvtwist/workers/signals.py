@@ -16,14 +16,23 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from math import inf
 
 from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals, unhandled_hangup
 from kvtwist.workers import command_line
 from kvtwist.workers.group import Group
+
+_grace_ends: list[float] = []
+
+
+def grace_end_seconds() -> float:
+    """Return when the grace time ends, by `time.monotonic`. Without a signal, it never does."""
+    return min(_grace_ends, default=inf)
 
 
 @contextmanager
@@ -40,16 +49,19 @@ def starting() -> Iterator[None]:
 
 
 @contextmanager
-def serving() -> Iterator[Callable[[Group], Group]]:
+def serving(grace_seconds: float) -> Iterator[Callable[[Group], Group]]:
     """Pass the signals in this block to a group, also those that come before it exists.
 
     Call the yielded function with that group, on its event loop.
     """
+    _grace_ends.clear()
     received = deque[int]()
     wake: Callable[[], object] | None = None
 
     def signalled(number: int, _: object) -> None:
         received.append(number)
+        if number in STOP_SIGNALS:
+            _grace_ends.append(time.monotonic() + (0 if _grace_ends else grace_seconds))
         if wake is not None:
             wake()
 

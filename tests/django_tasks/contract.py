@@ -24,7 +24,8 @@ from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskRes
 from django.test import override_settings
 from opentelemetry.sdk.trace import TracerProvider
 
-from kvtwist.django.tasks import KvtwistBackend
+from kvtwist.django.management.commands import kvworker
+from kvtwist.django.tasks import KvtwistBackend, loops
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.errors import JobFailed, LockLost
 from kvtwist.otel import Telemetry
@@ -293,8 +294,9 @@ def test_a_task_with_a_priority_for_another_backend():
     assert (result.task, *outcome(result)) == (task, "SUCCESSFUL", 1, [])
 
 
-def test_the_tasks_that_release_0_6_0_has_stored(kvtwist_client, jobs):
-    stored = Stored("0.6.0")
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
+def test_the_tasks_that_a_release_has_stored(kvtwist_client, jobs, release):
+    stored = Stored(release)
     records = stored.records("backup").items()
     kvtwist_client.put_many({key: each[0] for key, each in records if key.startswith(b"django:")})
     done, failed, ready = map(
@@ -417,6 +419,48 @@ def test_check_finds_missing_arguments_before_any_task_is_imported(tmp_path):
 def test_bad_arguments(argument, message):
     with pytest.raises(CommandError, match=message):
         drain(argument)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "language"),
+    [("default", "de"), ("--concurrency=4", "en-us"), ("default --pool=process", "de")],
+)
+def test_each_task_gets_what_the_import_of_its_module_sets(arguments, language, jobs, start_worker):
+    ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(4)]
+    worker = start_worker("--until-empty", *arguments.split())
+    assert worker.wait() == 0
+    for each in ids:
+        assert f"2.67 {language}" in jobs.result(each).decode()
+    warned = re.findall(r"these context variables: (.*?)\.", worker.output)
+    assert warned == ([] if language == "de" else ["Django's active language"])
+
+
+def test_keep_context(jobs, start_worker):
+    ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(2)]
+    assert start_worker("--until-empty", "--keep-context", "--no-watchdog").wait() == 0
+    assert b"2.66 fr" in jobs.result(ids[1])
+
+
+def test_the_timeout_of_an_async_task_names_its_line(jobs, start_worker):
+    result = shop.async_hang.enqueue()
+    start_worker("default", "--until-empty", "--pool=process", "--job-timeout=2").wait()
+    assert "await asyncio.Event().wait()" in jobs.show(job_id(result)).traceback
+
+
+def test_subclasses_can_read_the_timeout_as_in_each_release():
+    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
+    for flag in ("--job-timeout", "--job"):
+        given = parse([flag, "1m"]).job_timeout
+        assert (given + 1, [*given]) == (61, ["1m"])
+    assert parse(["--job-timeout=1", "--job-timeout=q=2"]).job_timeout == ["1", "q=2"]
+
+
+def test_without_the_private_attributes_of_django_and_asgiref(monkeypatch):
+    monkeypatch.delattr("django.core.management.BaseCommand._called_from_command_line")
+    monkeypatch.setattr(loops, "SyncToAsync", object)
+    result = shop.async_echo.using(backend="keeping").enqueue(1)
+    drain("--backend=keeping")
+    assert returned(result) == [[1], {}]
 
 
 def test_the_guide(request):

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from kvtwist import aio, blocking
 from kvtwist.cli.group import Invocation
@@ -23,6 +24,7 @@ from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0
+DEFAULT_PEERS_VARIABLE: Final = "_KVTWIST_DEFAULT_PEERS"
 
 
 class Application:
@@ -38,8 +40,13 @@ class Application:
         self._prefix = prefix
         self._objects: dict[str, AnyQueue] = {}
         self._named: set[str] = set()
+        source = click.get_current_context().find_root().get_parameter_source("peers")
+        self._has_peers_flag = source is ParameterSource.COMMANDLINE
         options = invocation.client_options()
-        client = blocking.Client(**options)  # reports bad options before the application does
+        blocking.Client(**options)  # reports bad options before the application does
+        if source is ParameterSource.DEFAULT:  # `load_dotenv` would not replace the variable
+            os.environ.pop(PEERS_VARIABLE, None)  # it may be empty
+            os.environ[DEFAULT_PEERS_VARIABLE], options["peers"] = options["peers"], None
         _export(options)
         found = load(target)
         known = self._by_name(found) if isinstance(found, Mapping) else dict.fromkeys(names, found)
@@ -54,7 +61,15 @@ class Application:
         kinds = {*map(is_async, self.handlers.values())}
         if len(kinds) > 1:
             raise ValueError(f"{target} has plain and async handlers: run a worker for each kind")
-        self._client = aio.Client(**options) if any(kinds) else client
+        self._is_async = any(kinds)
+
+    def choose_cluster(self) -> None:
+        """Make the client of the named queues. Call this after all imports, and before `queue`."""
+        _export_default_peers()
+        if not self._has_peers_flag:
+            self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
+        options = self._invocation.client_options()
+        self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
 
     def queue(self, given: str | AnyQueue) -> AnyQueue:
         """Return the application's own object for a name, or else a queue with the defaults."""
@@ -115,6 +130,8 @@ def load(target: str) -> object:
     except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
+        if PEERS_VARIABLE in str(error) and _export_default_peers():
+            return load(target)  # the module sets no cluster, and reads the variable itself
         traceback.print_exc()
         raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
     try:
@@ -129,6 +146,15 @@ def _export(options: Mapping[str, Any]) -> None:
     for option, variable in variables.items():
         if options[option] is not None:
             os.environ[variable] = options[option]
+
+
+def _export_default_peers() -> bool:
+    """Set the variable of the peers unless somebody has done so. Returns whether it was missing."""
+    default = os.environ.pop(DEFAULT_PEERS_VARIABLE, None)
+    if default is None or os.environ.get(PEERS_VARIABLE):
+        return False
+    os.environ[PEERS_VARIABLE] = default
+    return True
 
 
 def _checked_handler(queue: str, handle: Any) -> Handler:

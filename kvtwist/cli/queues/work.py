@@ -47,6 +47,16 @@ EXIT_FAILED: Final = 1
     help="A function from a job to a context manager that surrounds its handler.",
 )
 @click.option(
+    "--keep-context",
+    is_flag=True,
+    help="Let later jobs of a thread have the context variables that a plain handler sets.",
+)
+@click.option(
+    "--no-watchdog",
+    is_flag=True,
+    help="Do not exit if a job with a timeout freezes the worker. This frees faulthandler's timer.",
+)
+@click.option(
     "--attempts",
     metavar="N",
     help='Make a job a dead letter after N attempts, or never with "unlimited".  [default: 5]',
@@ -93,6 +103,8 @@ def work(
     pool: str,
     jobs_per_process: str | None,
     job_scope: str | None,
+    keep_context: bool,
+    no_watchdog: bool,
     attempts: str | None,
     backoff: str | None,
     strict_attempts: bool,
@@ -130,11 +142,19 @@ def work(
         with process.starting():
             try:
                 given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
-                given["pool"] = options.parse_pool(pool, jobs_per_process, owns_process)
+                given["pool"] = options.parse_pool(
+                    pool,
+                    jobs_per_process,
+                    owns_process,
+                    no_watchdog=no_watchdog,
+                    keep_context=keep_context,
+                )
                 application = Application(invocation, handler, names, prefix)
                 slots = options.parse_concurrency(concurrency, application.handlers)
                 limits = options.parse_timeouts(job_timeout, application.handlers)
                 given["job_scope"] = None if job_scope is None else load(job_scope)
+                entries = [] if schedules is None else load(schedules)
+                application.choose_cluster()
                 consumers = [
                     plan.checked_consumer(
                         application.queue(name),
@@ -145,13 +165,13 @@ def work(
                     )
                     for name, handle in application.handlers.items()
                 ]
-                entries = [] if schedules is None else load(schedules)
                 repeated = plan.checked_schedules(entries, application.queue)
             except (TypeError, ValueError) as error:
                 raise click.UsageError(str(error)) from error
             if not command_line.CHILD:
                 application.check_prefixes()
         process.configure_logging()
+        process.warn_of_commas(names)
         process.serve(consumers, repeated)
     except KvtwistError as error:
         code = report(error, invocation.printer)

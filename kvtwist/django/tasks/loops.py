@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -22,7 +23,7 @@ if hasattr(os, "register_at_fork"):
 
 def call_task(task: Any, /, *args: Any, **kwargs: Any) -> object:
     """Like ``task.call``, but async tasks that do not overlap get the same event loop."""
-    if not iscoroutinefunction(task.func):
+    if not iscoroutinefunction(task.func) or not _can_choose_loop():
         return task.call(*args, **kwargs)
     while not (loop := next((each for each in _loops if each.in_use.acquire(False)), None)):
         _loops.append(_Loop())
@@ -30,6 +31,17 @@ def call_task(task: Any, /, *args: Any, **kwargs: Any) -> object:
         return loop.call(partial(task.acall, *args, **kwargs))
     finally:
         loop.in_use.release()
+
+
+def _can_choose_loop() -> bool:
+    """Whether asgiref has the private attributes that `_Loop` needs."""
+    module = sys.modules.get("asgiref.current_thread_executor")
+    return (
+        hasattr(SyncToAsync, "threadlocal")
+        and hasattr(AsyncToSync, "executors")
+        and hasattr(AsyncToSync, "loop_thread_executors")
+        and hasattr(getattr(module, "CurrentThreadExecutor", None), "run_until_future")
+    )
 
 
 class _Loop:
@@ -40,22 +52,25 @@ class _Loop:
         self._loop = asyncio.new_event_loop()
         self._task: asyncio.Task[Any] | None = None
         self._exit: BaseException | None = None
+        self._cancellation: BaseException | None = None
         threading.Thread(target=self._serve, name="kvtwist-task-loop", daemon=True).start()
 
     def call(self, function: Callable[[], Awaitable[object]]) -> object:
         started: Future[Any] = Future()
-        self._exit = None
+        self._exit = self._cancellation = None
         # asgiref has no public way to choose the loop of `async_to_sync`.
         chosen = SyncToAsync.threadlocal
         chosen.main_event_loop, chosen.main_event_loop_pid = self._loop, os.getpid()
         try:
             return async_to_sync(self._run)(function, started)
-        except BaseException:
+        except BaseException as error:
             # If a signal's handler has raised this, the task runs on. Its cleanup may need the
             # ORM, so resume the executor, which asgiref stops at the task's end.
             if not started.cancel():
                 self._loop.call_soon_threadsafe(self._cancel)
                 started.result().run_until_future(Future())
+            if isinstance(error, SystemExit) and self._cancellation is not None:
+                raise error from self._cancellation  # which shows where the task was
             raise
         finally:
             chosen.main_event_loop = None  # or a plain task's `async_to_sync` would use it
@@ -68,6 +83,9 @@ class _Loop:
         self._task = asyncio.current_task()
         try:
             return await function()
+        except asyncio.CancelledError as error:
+            self._cancellation = error
+            raise
         finally:
             self._task = None
             await self._end_leftovers(threads)

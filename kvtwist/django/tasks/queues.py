@@ -20,7 +20,7 @@ from django.conf import settings
 from kvtwist.api.operations import Delete
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
-from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
+from kvtwist.django.tasks.framework import find_task, find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
@@ -29,6 +29,7 @@ from kvtwist.recipes.arguments import helper_prefix
 from kvtwist.recipes.queues.model.failures import traceback_text
 from kvtwist.recipes.queues.model.layout import stored
 from kvtwist.recipes.queues.scheduling.times import time_of_job
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.workers import command_line
 
 HISTORY_TTL_SECONDS: Final = 30 * 86_400.0
@@ -42,6 +43,12 @@ def split_result_id(result_id: str) -> tuple[str, str]:
     name, _, job_id = result_id.partition(":")
     stored(job_id)
     return unquote(name), job_id
+
+
+def load_task(variables: ThreadVariables, value: bytes) -> None:
+    """Import the task of the job with this *value*."""
+    with suppress(ValueError):  # `TaskQueue.run` raises it again, within the job scope
+        variables.load(read_call(value).task, find_task)
 
 
 class TaskQueue:

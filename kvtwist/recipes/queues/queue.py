@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from functools import partial
 from math import inf
 from typing import Any
 
@@ -214,6 +213,7 @@ class Queue(NamedQueue, HasTypedJobs):
         hang_seconds: Duration | None = None,
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
+        keep_context: bool = False,
     ) -> Deferred[None]:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
 
@@ -235,6 +235,8 @@ class Queue(NamedQueue, HasTypedJobs):
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
             the worker, and is raised here. This is for tests.
+        :param keep_context: if true, later jobs get the context variables that a plain handler
+            sets. See docs/guides/workers.md#context-variables.
         """
         options = checked_options(
             handle,
@@ -247,7 +249,9 @@ class Queue(NamedQueue, HasTypedJobs):
             raise_errors,
         )
         handle = scoped(handle, job_scope, is_async=True)
-        return local_worker(self._source, options, partial(twisted_start, handle)).run()
+        return local_worker(
+            self._source, options, lambda job: twisted_start(handle, job, keep_context)
+        ).run()
 
     def repeat(
         self, name: str, schedule: Schedule, value: bytes | str = b"", *, overlap: bool = True

@@ -6,9 +6,9 @@ import asyncio
 import faulthandler
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -25,6 +25,8 @@ from kvtwist.errors import ConfigurationError, LockLost
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import error_text
+from kvtwist.recipes.queues.working import stacks
+from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.workers import command_line
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.leftovers import Leftovers
@@ -37,6 +39,16 @@ class _PlainJob(blocking.Job):
         self._job._called()
 
 
+@contextmanager
+def _dumping_stack(descriptor: int) -> Iterator[None]:
+    """Write the stack at SIGTERM, before Python's handler, which C code can delay for ever."""
+    faulthandler.register(signal.SIGTERM, descriptor, all_threads=False, chain=True)
+    try:
+        yield
+    finally:
+        faulthandler.unregister(signal.SIGTERM)
+
+
 class Child:
     """Runs the jobs of one slot on the main thread, until the worker closes its socket."""
 
@@ -46,7 +58,9 @@ class Child:
         if not own:
             raise ConfigurationError("the application no longer has this queue: restart the worker")
         self._consumer = own[0]
-        self._worker = WorkerConnection(int(descriptor), int(orders))
+        self._keeps = self._consumer.pool.keeps_context
+        self._orders = int(orders)
+        self._worker = WorkerConnection(int(descriptor), self._orders)
         self._is_handling = False
         self._task: asyncio.Task[Any] | None = None
         self._leftovers = Leftovers()
@@ -55,7 +69,7 @@ class Child:
         faulthandler.enable(2)
         for number in unhandled_hangup():
             signal.signal(number, lambda *_: None)  # subprocesses would inherit SIG_IGN
-        with handling_signals(self._signalled):
+        with handling_signals(self._signalled), _dumping_stack(self._orders):
             if isinstance(self._consumer.queue, aio.Queue):
                 asyncio.run(self._serve_tasks())
             else:
@@ -72,20 +86,21 @@ class Child:
             self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     def _serve_plain(self) -> None:
-        def handle(job: blocking.Job) -> object:
+        def run(value: bytes, call: Callable[[], object]) -> object:
             try:
                 self._is_handling = True
-                return self._consumer.handle(job)
+                return self._consumer.run(variables, value, call)
             finally:
                 self._is_handling = False
 
-        loop = calls.worker.loop
+        loop, variables = calls.worker.loop, ThreadVariables(is_serial=True, keeps=self._keeps)
         source = calls.worker.call(lambda: succeed(self._consumer.queue._twisted()._source))
         self._worker.send("ready", __version__, os.getpid())
         while not self._worker.is_killed and (job := self._worker.jobs.get()):
             attempt: Any = RemoteAttempt(self._worker, loop, source, job)
             self._leftovers.begin_job()
-            self._report(outcome_of(partial(handle, _PlainJob(Job(attempt)))), attempt)
+            call = partial(self._consumer.handle, _PlainJob(Job(attempt)))
+            self._report(outcome_of(call, partial(run, attempt.value)), attempt)
 
     async def _serve_tasks(self) -> None:
         async def handle(job: aio.Job) -> object:
@@ -103,7 +118,7 @@ class Child:
         while not worker.is_killed and (job := await loop.run_in_executor(waiter, worker.jobs.get)):
             attempt: Any = RemoteAttempt(worker, loop, source, job)
             self._leftovers.begin_job()
-            running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables)
+            running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables, self._keeps)
             await running.result.addBoth(self._report, attempt).asFuture(loop)
 
     def _report(self, outcome: Any, attempt: RemoteAttempt) -> None:
@@ -119,6 +134,8 @@ class Child:
                     f"{attempt.source.name_job(attempt.place)}, attempt {attempt.note.attempt},"
                 )
                 if self._worker.is_killed:
+                    stack = stacks.of_error(error.__cause__ or error)
+                    self._worker.send("stack", [each for each in stack if each[0] != __file__])
                     write_record(f"{subject} has ended with {error_text(error)}", None)
                     return
                 write_record(f"{subject} has failed", error)

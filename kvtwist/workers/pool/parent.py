@@ -12,10 +12,8 @@ import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import Context
-from io import FileIO
 from secrets import token_hex
 from typing import Any, Final
-from weakref import WeakSet
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, maybeDeferred
 from twisted.python.failure import Failure
@@ -23,14 +21,15 @@ from twisted.python.failure import Failure
 from kvtwist import __version__
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import LockLost
-from kvtwist.forks import after_fork
 from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.working import stacks
 from kvtwist.recipes.queues.working.handlers import Running
-from kvtwist.recipes.queues.working.pools import Slot
+from kvtwist.recipes.queues.working.pools import Slot, SlotFailed
 from kvtwist.workers import command_line, job_guard
 from kvtwist.workers.pool.messages import decode, encode
+from kvtwist.workers.pool.orders import Orders
 
 TERM_SECONDS: Final = 1.0
 """From SIGTERM to SIGKILL, unless the claims of a dead worker would expire meanwhile."""
@@ -41,22 +40,13 @@ EXIT_SECONDS: Final = 6.0
 """A child without a job gets this long to exit. Its own limit, which it logs, is shorter."""
 STARTS_MAX: Final = 3
 """A slot tries this often to start a child that a signal kills during its import."""
+RESTART_PAUSES_SECONDS: Final = (1.0, 2.0, 4.0)
+"""Once a child of its queue has been ready, a slot repeats a failed start after these pauses."""
 STARTING_MAX: Final = 8
 """This many children of a queue import at once, so that the worker gets to renew its claims."""
 SLOW_START_SECONDS: Final = 30.0
 """A longer import is logged, and no longer counts towards `STARTING_MAX`."""
 _MARK_VARIABLE: Final = "_KVWORKER_SLOT"
-
-_guard_pipes: WeakSet[FileIO] = WeakSet()
-
-
-def _close_guard_pipes() -> None:
-    """A guard kills when its pipe ends, so no fork of the worker may keep that open."""
-    for each in [*_guard_pipes]:
-        each.close()
-
-
-after_fork(_close_guard_pipes)
 
 
 def _check(attempt: Attempt) -> float:
@@ -87,6 +77,7 @@ class ProcessPool:
         self.jobs_max = jobs_max
         self.term_seconds = min(TERM_SECONDS, ttl_seconds / 3)
         self.starting = DeferredSemaphore(STARTING_MAX)
+        self.has_been_ready = False
 
     def slot(self) -> Slot:
         return _ProcessSlot(self)
@@ -103,18 +94,33 @@ class _ProcessSlot:
         return child is not None and child.is_usable and child.jobs < self._pool.jobs_max
 
     async def prepare(self) -> None:
+        pool, pauses = self._pool, [*RESTART_PAUSES_SECONDS]
+        while True:
+            try:
+                await self._replace_child()
+            except SlotFailed as error:
+                if not (pool.has_been_ready and pauses):
+                    raise
+                news = f"tries again in {pauses[0]:g} s: {error}"
+                pool.source.kv.links.log.report(f"a slot of {pool.source.what}", news)
+                await pool.source.kv.links.pause(pauses.pop(0))
+            else:
+                pool.has_been_ready = True
+                return
+
+    async def _replace_child(self) -> None:
         if self._child is not None:
             await self._wait_for_end(EXIT_SECONDS + KILL_SECONDS, "its slot waits")
             await self._child.close()
         for _ in range(STARTS_MAX):
             child = await self._new_child()
             if child.start_error:
-                raise ChildProcessError(f"cannot start a child process: {child.start_error}")
+                raise SlotFailed(f"cannot start a child process: {child.start_error}")
             if child.pid:
                 return
             if 0 < child.status < 128:  # a signal's handler exits with 0, or with 128 and more
                 break
-        raise ChildProcessError(f"a new child process {_fate(child.status)} before it was ready")
+        raise SlotFailed(f"a new child process {_fate(child.status)} before it was ready")
 
     async def _new_child(self) -> _Child:
         """Return a child that has become ready, or has failed to."""
@@ -126,7 +132,7 @@ class _ProcessSlot:
                 text = f"cannot start a child process: {error}"
                 if error.errno == errno.EMFILE:
                     text += ". Each slot needs three file descriptors: raise ulimit -n"
-                raise ChildProcessError(text) from None
+                raise SlotFailed(text) from None
             await wait_at_most(kv, SLOW_START_SECONDS, shielded(child.started))
         if not child.started.called:
             news = f"still imports the application after {SLOW_START_SECONDS:g} s: its slot waits"
@@ -179,6 +185,7 @@ class _Child(asyncio.Protocol):
         self._calls: dict[int, tuple[str, Deferred[Any]]] = {}
         self._transport: Any = None
         self._exit_timer: asyncio.TimerHandle | None = None
+        self._stack: stacks.Stack = []
         self._mark = token_hex(16)
         self._launch(pool.term_seconds)
 
@@ -193,11 +200,14 @@ class _Child(asyncio.Protocol):
         job = self.jobs, attempt.place, attempt.note.attempt, attempt.value
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
-        return Running(self._result, self.kill)
+        return Running(self._result, self.kill, stack=self._stack_at_kill)
+
+    def _stack_at_kill(self) -> stacks.Stack:
+        return self._stack or stacks.of_dump(self._orders.dump)
 
     def kill(self) -> None:
         self.is_usable = False
-        self._orders.close()
+        self._orders.kill()
 
     def close(self) -> Deferred[None]:
         """Let a child whose handler has ended exit, and kill any other."""
@@ -214,15 +224,16 @@ class _Child(asyncio.Protocol):
             own, jobs = socket.socketpair()
             ours.enter_context(own)
             theirs.enter_context(jobs)
-            orders, writing = os.pipe()
-            theirs.callback(os.close, orders)
-            self._orders = ours.enter_context(open(writing, "wb", buffering=0))
-            _guard_pipes.add(self._orders)
+            writing, guards = socket.socketpair()
+            ours.enter_context(writing)
+            guards.setblocking(True)  # despite the application's `setdefaulttimeout`
+            orders = theirs.enter_context(guards).fileno()
             theirs.callback(os.close, watched := os.dup(orders))
             reading, report = os.pipe()
             ours.callback(os.close, reading)
             theirs.callback(os.close, report)
-            self._orders.write(job_guard.slot_order(command_line.COMMAND, term_seconds))
+            self._orders = Orders(writing, job_guard.slot_order(command_line.COMMAND, term_seconds))
+            ours.callback(self._orders.close)
             about = f"{jobs.fileno()} {watched} {self._source.whole.places.hex()}"
             self._guard = job_guard.launch(
                 orders,
@@ -251,7 +262,9 @@ class _Child(asyncio.Protocol):
         match message:
             case ("call", *call):
                 self._call(*call)
-            case _ if self._orders.closed:
+            case ("stack", stack):
+                self._stack = stack
+            case _ if self._orders.is_killing:
                 pass  # a killed child's job ends only with its last process
             case ("end", outcome):
                 self._end_job(outcome)
@@ -316,6 +329,7 @@ class _Child(asyncio.Protocol):
         if not self._report and self.pid and job_guard.kill_unguarded(self.pid, self._mark):
             self._loop.call_later(KILL_POLL_SECONDS, self._end_when_gone)
             return
+        self._orders.close()
         if self._transport is not None:
             self._transport.abort()
         if self._exit_timer is not None:

@@ -6,6 +6,7 @@ import signal
 import sys
 from math import inf
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from unittest import mock
 
@@ -79,6 +80,33 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual((consumer.queue, schedule.queue, consumer.policy), (queue, queue, {}))
         self.assertEqual(schedule.series.value, b'"text"')
 
+    def peers_after(self, source, options="", **variables):
+        """Return the worker's cluster, and that of the application's ``kv``."""
+        directory = self.enterContext(TemporaryDirectory())
+        Path(directory, "shop.py").write_text(
+            f"import os\nfrom kvtwist.blocking import Client\nhandle = print\n{source}"
+        )
+        sys.path.insert(0, directory)
+        os.environ.pop("KVTWIST_PEERS", None)
+        os.environ.update(variables)
+        spy = {"autospec": True, "side_effect": blocking.Client.with_prefix}
+        with mock.patch.object(blocking.Client, "with_prefix", **spy) as views:
+            self.plan(f"shop:handle q {options}")
+        return [views.call_args.args[0]._peers[0].port, sys.modules.pop("shop").kv._peers[0].port]
+
+    def test_the_import_chooses_the_cluster_unless_the_user_has(self):
+        source = "os.environ.setdefault('KVTWIST_PEERS', ':2'); kv = Client()"
+        self.assertEqual(self.peers_after(source), [2, 2])
+        self.assertEqual(self.peers_after(source, "--peers=:8001"), [8001, 8001])
+        self.assertEqual(self.peers_after(source, KVTWIST_PEERS=":3"), [3, 3])
+        source = "os.environ['KVTWIST_PEERS'] = ':2'; kv = Client()"
+        self.assertEqual(self.peers_after(source, KVTWIST_PEERS=":3"), [2, 2])
+        self.assertEqual(self.peers_after(source, "--peers=:3"), [3, 2])
+
+    def test_an_import_that_sets_no_cluster_gets_the_default(self):
+        for source in ("kv = Client()", "kv = Client(os.environ['KVTWIST_PEERS'])"):
+            self.assertEqual(self.peers_after(source), [8001, 8001])
+
     def test_a_schedule_without_overlap(self):
         self.app.times = [("q", "a", 60, ""), ("q", "b", "@daily UTC", "", {"overlap": False})]
         _, schedules = self.plan("billing:plain q --schedules billing:times")
@@ -138,6 +166,7 @@ class ArgumentTests(SynchronousTestCase):
         seconds = STOP_SECONDS + 2 * (process.CANCEL_SECONDS + process.EXIT_SECONDS)
         self.assertGreater(int(unit["TimeoutStopSec"]), consumer.options.grace_seconds + seconds)
         self.assertEqual((unit["Restart"], unit["KillMode"]), ("always", "mixed"))
+        self.assertEqual(unit["StartLimitIntervalSec"], "0")
         for_django = path.with_name("kvworker-django@.service").read_text()
         service = path.read_text().partition("[Service]")[2]
         self.assertIn(service.replace("kvcli queue work", "python manage.py kvworker"), for_django)

@@ -1,6 +1,7 @@
 """Each job has its own context variables, and can have a context manager around it."""
 
 import contextlib
+import decimal
 from contextvars import ContextVar
 from unittest.mock import Mock
 
@@ -20,6 +21,19 @@ class ScopeTests(QueueCase):
 
         self.result(self.jobs.work(handle, until_empty=True))
         self.assertEqual(seen, [None, None])
+
+    def test_a_change_of_the_decimal_context_lasts_only_on_request(self):
+        def handle(job):
+            seen.append(decimal.getcontext().prec)
+            decimal.getcontext().prec = 3
+
+        for options, expected in (({}, [5, 5]), ({"keep_context": True}, [5, 3])):
+            seen = []
+            for value in "ab":
+                self.result(self.jobs.put(value))
+            with decimal.localcontext(prec=5):
+                self.result(self.jobs.work(handle, until_empty=True, **options))
+            self.assertEqual(seen, expected)
 
     def test_a_scope_cannot_hide_a_failure(self):
         def scope(job):

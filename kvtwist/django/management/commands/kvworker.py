@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentParser, ArgumentTypeError
+from argparse import ArgumentParser
 from pkgutil import resolve_name
 from typing import Any
 
@@ -11,10 +11,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
 from kvtwist.core.units import parse_duration
+from kvtwist.django.management.job_timeout import JobTimeout, add_abbreviations
 from kvtwist.django.tasks import KvtwistBackend
 from kvtwist.django.tasks.framework import require_tasks, tasks
 from kvtwist.django.tasks.options import scheduled_tasks
-from kvtwist.django.tasks.queues import TaskQueue
+from kvtwist.django.tasks.queues import TaskQueue, load_task
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS
@@ -28,14 +29,19 @@ from kvtwist.workers.plan import (
     checked_consumer,
     checked_schedules,
 )
-from kvtwist.workers.process import configure_logging, limit_exit, serve
+from kvtwist.workers.process import configure_logging, limit_exit, serve, warn_of_commas
 
 
 class Command(BaseCommand):  # type: ignore[misc]
     """Retries and schedules have no flags, because they are in the backend's ``OPTIONS``."""
 
     help = "Run the tasks and schedules of a kvtwist task backend, until SIGTERM or Ctrl-C."
-    _has_served = False
+    _has_served = _is_from_argv = False
+
+    def create_parser(self, *args: Any, **kwargs: Any) -> ArgumentParser:
+        parser: ArgumentParser = super().create_parser(*args, **kwargs)
+        add_abbreviations(parser)
+        return parser
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         add = parser.add_argument
@@ -50,8 +56,7 @@ class Command(BaseCommand):  # type: ignore[misc]
         )
         add(
             "--job-timeout",
-            action="append",
-            type=timeout,
+            action=JobTimeout,
             metavar="[QUEUE=]TIME",
             help="Fail an attempt of each queue, or of QUEUE, after this time, such as 5m.",
         )
@@ -66,6 +71,16 @@ class Command(BaseCommand):  # type: ignore[misc]
             "--job-scope",
             metavar="MODULE:NAME",
             help="A function from a job to a context manager that surrounds its task.",
+        )
+        add(
+            "--keep-context",
+            action="store_true",
+            help="Let later tasks of a thread have the context variables that a task sets.",
+        )
+        add(
+            "--no-watchdog",
+            action="store_true",
+            help="Do not exit if a task with a timeout freezes the worker.",
         )
         add(
             "--grace",
@@ -83,7 +98,7 @@ class Command(BaseCommand):  # type: ignore[misc]
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Unlike with ``call_command``, the process is ours to end."""
-        code = 1
+        code, self._is_from_argv = 1, True
         try:
             super().run_from_argv(argv)
             code = 0
@@ -99,14 +114,21 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(str(error)) from error
 
     def handle(self, *args: Any, **options: Any) -> None:
-        owns_process = self._called_from_command_line and command_line.has("kvworker")
+        owns_process = self._is_from_argv and command_line.has("kvworker")
         try:
-            pool = parse_pool(options["pool"], options["jobs_per_process"], owns_process)
+            pool = parse_pool(
+                options["pool"],
+                options["jobs_per_process"],
+                owns_process,
+                no_watchdog=options.get("no_watchdog", False),
+                keep_context=options.get("keep_context", False),
+            )
             consumers, schedules = _plan(options, pool)
         except (TypeError, ValueError) as error:
             raise CommandError(str(error)) from error
-        if options["verbosity"] and self._called_from_command_line:
+        if options["verbosity"] and self._is_from_argv:
             configure_logging()
+        warn_of_commas(options["queues"] or ())
         self._has_served = True
         serve(consumers, schedules)
 
@@ -114,15 +136,6 @@ class Command(BaseCommand):  # type: ignore[misc]
 def duration(text: str) -> float:
     """argparse shows this function's name in its error."""
     return parse_duration(text)
-
-
-def timeout(text: str) -> str:
-    """Let argparse refuse an invalid time in ``[QUEUE=]TIME``."""
-    try:
-        parse_duration(text.rpartition("=")[2])
-    except ValueError:
-        raise ArgumentTypeError(f"invalid duration value: {text!r}") from None
-    return text
 
 
 def _scope(target: str | None) -> object:
@@ -158,7 +171,7 @@ def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], l
             job_scope=scope,
             grace_seconds=options["grace"],
             until_empty=options["until_empty"],
-        )
+        )._replace(load=load_task)
         for name, queue in queues.items()
     ]
     schedules = [

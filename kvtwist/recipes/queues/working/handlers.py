@@ -16,6 +16,8 @@ from kvtwist.recipes.queues.claiming.attempt import Attempt
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import as_failure
 from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.recipes.queues.working import stacks
+from kvtwist.recipes.queues.working.variables import task_context
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
 """A time limit that has not ended its handler is raised again so often."""
@@ -23,11 +25,15 @@ WORKER_STOPS: Final = "the worker stops"
 
 
 class Running(NamedTuple):
-    """One call of a handler. *interrupt* asks it to end, which a thread never does."""
+    """One call of a handler. *interrupt* asks it to end, which a thread never does.
+
+    *stack* says where the handler was interrupted, once its slot has abandoned it.
+    """
 
     result: Deferred[Any]
     interrupt: Callable[[], object]
     is_thread: bool = False
+    stack: Callable[[], stacks.Stack] = list
 
 
 Start: TypeAlias = Callable[[Job], Running]
@@ -107,7 +113,16 @@ def check_result(result: object) -> Operation | None:
     return result if isinstance(result, Operation) else None
 
 
-def twisted_start(handle: Callable[[Job], object], job: Job) -> Running:
-    result: Deferred[Any] = copy_context().run(lambda: maybeDeferred(handle, job))
-    result.addCallback(check_result)
-    return Running(result, result.cancel)
+def twisted_start(handle: Callable[[Job], object], job: Job, keeps: bool = False) -> Running:
+    stack: stacks.Stack = []
+
+    def call() -> Deferred[Any]:
+        return maybeDeferred(handle, job)
+
+    def failed(failure: Any) -> Any:
+        stack.extend(stacks.of_error(failure.value))
+        return failure
+
+    result = call() if keeps else task_context(copy_context(), keeps).run(call)
+    result.addCallbacks(check_result, failed)
+    return Running(result, result.cancel, stack=stack.copy)

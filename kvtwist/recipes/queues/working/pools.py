@@ -36,6 +36,10 @@ class HandlersHang(TimeoutError):
     """Handlers that have exceeded their time limit have blocked all slots for ``hang_seconds``."""
 
 
+class SlotFailed(ChildProcessError):
+    """A slot cannot start its process. The jobs of the other slots are healthy, and may finish."""
+
+
 class LocalPool:
     """Runs handlers on threads or as tasks of this process, which cannot force them to end.
 

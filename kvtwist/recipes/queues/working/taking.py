@@ -148,7 +148,7 @@ async def _try(
             burying = source.layout.bury(entry.place, note)
             await kv.batch(*burying, when=_unchanged(source, entry))
             reason = note.error or "its attempts are used up"
-            kv.links.log.report(source.name_job(entry.place), f"becomes a dead letter: {reason}")
+            kv.links.log.error(source.name_job(entry.place), f"becomes a dead letter: {reason}")
         else:
             attempt = await _claim(source, entry, note, ttl_seconds, finished)
         is_claimed = True

@@ -30,7 +30,8 @@ from kvtwist.recipes.queues.model.lifecycle import Event, State
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working.activity import Activity
 from kvtwist.recipes.queues.working.handlers import WORKER_STOPS, Ending, Start, supervise
-from kvtwist.recipes.queues.working.pools import LocalPool, Pool, Slot
+from kvtwist.recipes.queues.working.pools import LocalPool, Pool, Slot, SlotFailed
+from kvtwist.recipes.queues.working.stacks import as_cause
 from kvtwist.recipes.queues.working.taking import next_job, next_job_after
 
 CONCURRENCY_MAX: Final = 10_000
@@ -198,6 +199,12 @@ class Worker:
                         self._enter(Phase.GRACE)
                     while attempt is not None:
                         attempt = await self._handle(attempt, slot)
+        except SlotFailed as error:
+            news = f"takes no more jobs, and its running jobs may finish: {error}"
+            self._kv.links.log.error(f"the worker of {self._source.what}", news)
+            self.drain()
+            await slot.close()
+            raise
         except Exception:
             self._enter(Phase.GRACE)
             await slot.close()
@@ -276,7 +283,9 @@ class Worker:
                 self._report(_subject(attempt), "has become a dead letter by its handler's call")
             if ending.event is Event.RETURN:
                 if self._options.logs_jobs:
-                    self._kv.links.log.info(_subject(attempt), f"has ended after {seconds:.3f} s")
+                    how = "without being done" if attempt.is_put_back else "with success"
+                    news = f"has ended after {seconds:.3f} s {how}"
+                    self._kv.links.log.info(_subject(attempt), news)
                 return await self._finish(attempt, slot)
             if self._error is not None:
                 self._enter(Phase.GRACE)
@@ -311,6 +320,8 @@ class Worker:
         if not returned.called:
             running.interrupt()
             await slot.abandon(returned, limit_at_seconds)
+            if isinstance(ending.cause, TimeoutError):
+                ending.cause.__cause__ = as_cause(running.stack())
         elif attempt.is_worker_stopping() and ending.event is not Event.RETURN:
             # The signal or the cancellation may have reached the handler, or its subprocess.
             cause = ending.cause
@@ -348,17 +359,20 @@ class Worker:
             fate = "becomes a dead letter"
         else:
             fate = f"comes back in {move.pause_seconds:g} s"
+        why = ending.cause
+        if ending.event is Event.LOSS and attempt.claim.is_gone:
+            why = f"it was cancelled, or has lost its claim ({why})"
         if isinstance(ending.cause, ChildError):  # the child has logged the traceback
             self._report(subject, f"{fate}: {ending.cause}")
         elif not isinstance(ending.cause, str):
             self._report(subject, f"has failed, and {fate}", ending.cause)
         elif ending.event is Event.STOP and move is not None and move.is_dead:
-            self._report(subject, f"is interrupted, and {fate}: {ending.cause}")
+            self._kv.links.log.error(subject, f"is interrupted, and {fate}: {ending.cause}")
         elif move is not None and move.is_dead:
             fate += " unless another worker has it"
-            self._report(subject, f"is interrupted: {ending.cause}; it {fate}")
+            self._report(subject, f"is interrupted: {why}; it {fate}")
         else:
-            self._report(subject, f"is interrupted: {ending.cause}")
+            self._report(subject, f"is interrupted: {why}")
 
 
 def local_worker(source: Source, options: Options, start: Start) -> Worker:

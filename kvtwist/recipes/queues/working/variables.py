@@ -1,0 +1,139 @@
+"""Decides which context variables a job begins with.
+
+Rule 1: each job gets its own copy of the ``decimal`` context that the imports have left.
+Rule 2: the other variables may hold mutable objects, so they never go to two threads at once.
+Rule 3: what a job sets ends with that job, unless the program asks for ``keep_context``.
+"""
+
+from __future__ import annotations
+
+import decimal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import Context, copy_context
+from operator import attrgetter
+from typing import Final
+
+from kvtwist.kv.log import write_record
+
+_ASGIREF: Final = "asgiref.local"
+"""The name of all variables of Django, most of which it fills again on each thread."""
+_DJANGO_GETTERS: Final = {
+    "Django's active language": ("django.utils.translation", "get_language"),
+    "Django's active time zone": ("django.utils.timezone", "get_current_timezone_name"),
+}
+_settings_of: Final = attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+_TRAPS: Final = [decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow]
+_UNTOUCHED: Final = decimal.Context(28, decimal.ROUND_HALF_EVEN, -999999, 999999, 1, 0, [], _TRAPS)
+
+
+def task_context(imported: Context, keeps: bool) -> Context:
+    """Return the context of a job on an event loop, where all jobs share one thread."""
+    context = imported.copy()
+    for variable, value in imported.items():
+        if isinstance(value, decimal.Context) and not keeps:
+            context.run(variable.set, value.copy())
+    return context
+
+
+class ThreadVariables:
+    """Runs plain handlers with the variables of the thread that has made this object.
+
+    :param is_serial: whether the process has only one slot.
+    :param keeps: whether all jobs of a thread run in one context.
+    """
+
+    def __init__(self, *, is_serial: bool, keeps: bool) -> None:
+        self._is_serial = is_serial
+        self._keeps = keeps
+        self._imported = copy_context()
+        self._names = {*_names_of_variables()}
+        self._in_use = threading.Lock()  # even one slot goes on beside a job that has timed out
+        self._importing = threading.Lock()
+        self._loaded: set[str] = set()
+        self._kept = threading.local()
+        self._warned: dict[str, object] = {}
+
+    def run(self, call: Callable[[], object]) -> object:
+        """Call a handler on this thread."""
+        has_all = self._is_serial and self._in_use.acquire(blocking=False)
+        try:
+            if not has_all and self._names:
+                self._warn_once(
+                    "jobs that run beside others on threads do not get these context variables: "
+                    f"{', '.join(sorted(self._names))}. Set them in a job scope, or use "
+                    "--pool process"
+                )
+            if not self._keeps:
+                return self._new_context(has_all).run(self._watch_imports, call)
+            if not hasattr(self._kept, "context"):
+                self._kept.context = self._new_context(has_all)
+            return self._kept.context.run(call)
+        finally:
+            if has_all:
+                self._in_use.release()
+
+    def run_schedule(self, call: Callable[[], object]) -> object:
+        """Call a schedule's function, which runs beside the jobs."""
+        return call() if self._keeps else self._new_context(False).run(call)
+
+    def load(self, name: str, importer: Callable[[str], object]) -> None:
+        """Import *name* before a job that needs it, so that later jobs get what the import sets."""
+        if self._keeps or name in self._loaded:
+            return
+        with self._importing:  # or a second job could begin before the first has stored the result
+            context = self._new_context(True)
+            with suppress(Exception):  # the job imports it again, and records the error
+                context.run(importer, name)
+                self._loaded.add(name)
+            self._imported, self._names = context, context.run(lambda: {*_names_of_variables()})
+
+    def _new_context(self, has_all: bool) -> Context:
+        context = Context()
+        for variable, value in self._imported.items():
+            if isinstance(value, decimal.Context):
+                # An untouched one would hide the changes to `decimal.DefaultContext`.
+                if _settings_of(value) != _settings_of(_UNTOUCHED):
+                    context.run(variable.set, value.copy())
+            elif has_all:
+                is_changed_in_place = variable.name == _ASGIREF and isinstance(value, dict)
+                context.run(variable.set, value.copy() if is_changed_in_place else value)
+        # Newer releases of asgiref hide their variables from a thread that has not adopted them.
+        adopt = getattr(sys.modules.get("asgiref.sync"), "_restore_context", None)
+        if has_all and adopt is not None:
+            context.run(adopt, context.copy())
+        return context
+
+    def _watch_imports(self, call: Callable[[], object]) -> object:
+        """An import within a handler runs only once, so rule 3 would silently undo its settings."""
+        modules, imported = len(sys.modules), copy_context()
+        before = next((each for each in imported.values() if type(each) is decimal.Context), None)
+        before = (before or decimal.DefaultContext).copy()
+        try:
+            return call()
+        finally:
+            has_imported = len(sys.modules) > modules
+            if has_imported and _settings_of(decimal.getcontext()) != _settings_of(before):
+                self._warn_once(
+                    "a job has imported a module and changed the decimal context, which later jobs "
+                    "do not get. If that module sets the context, import it outside of the handler"
+                )
+
+    def _warn_once(self, text: str) -> None:
+        if self._warned.setdefault(text, mark := object()) is mark:
+            write_record(text, None)
+
+
+def _names_of_variables() -> Iterator[str]:
+    """Yield what a job would miss of the current context if it got only that of ``decimal``."""
+    for variable, value in copy_context().items():
+        is_empty = value is None or (isinstance(value, list | dict) and not value)
+        if not (is_empty or isinstance(value, decimal.Context) or variable.name == _ASGIREF):
+            yield variable.name
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    for name, (module, function) in _DJANGO_GETTERS.items():
+        get = getattr(sys.modules.get(module), function, None)
+        if get and getattr(settings, "configured", False) and get() != Context().run(get):
+            yield name
