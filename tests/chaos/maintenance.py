@@ -131,7 +131,10 @@ def main():
     parser.add_argument("--mib", type=int, default=500)
     parser.add_argument("--probe", default="/health/ready?caught-up")
     parser.add_argument(
-        "--from", dest="release", choices=("0.4.0", "0.5.0", "0.6.0"), help="make it an upgrade"
+        "--from",
+        dest="release",
+        choices=("0.4.0", "0.5.0", "0.6.0", "0.7.0"),
+        help="make it an upgrade",
     )
     options = parser.parse_args()
     logging.getLogger("kvtwist").setLevel(logging.ERROR)  # lost connections are expected

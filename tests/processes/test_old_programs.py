@@ -71,6 +71,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_6_0(self):
         self.check_with_recipes("0.6.0")
 
+    def test_0_7_0(self):
+        self.check_with_recipes("0.7.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -174,3 +177,7 @@ class GatewayData050Tests(GatewayData020Tests):
 
 class GatewayData060Tests(GatewayData020Tests):
     stored = Stored("0.6.0")
+
+
+class GatewayData070Tests(GatewayData020Tests):
+    stored = Stored("0.7.0")

@@ -211,6 +211,10 @@ class From060Tests(From040Tests):
     release = "0.6.0"
 
 
+class From070Tests(From040Tests):
+    release = "0.7.0"
+
+
 class From010Tests(UpgradeCase):
     release = "0.1.0"
 

@@ -17,6 +17,8 @@ class Orders:
         self.queues = [b"mail", b"orders", *[b"reports"] * ("reports" in expected)]
         if "tasks" in expected:
             self.queues = [b"django:a:b", b"django:default", *self.queues, b"ticks"]
+        if "videos" in expected:
+            self.queues.append(b"videos")
         self.listed = {
             row["id"]: (*(row | {"value": bytes.fromhex(row["value"])}).values(),)
             for row in expected["orders"]

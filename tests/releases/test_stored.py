@@ -36,6 +36,7 @@ from tests.releases.orders import Orders
 from tests.releases.reports import Reports
 from tests.releases.schedules import Schedules
 from tests.releases.stored import Stored
+from tests.releases.videos import Videos
 from tests.simulated import Network
 
 
@@ -127,6 +128,8 @@ class StoredCase(SynchronousTestCase):
                 users.append(Reports(self, self.client, expected))
             if "schedules" in expected:
                 users.append(Schedules(self, self.client, expected))
+            if "videos" in expected:
+                users.append(Videos(self, self.client, expected))
             for step in ("at_first", "after_the_delay", "after_the_ttl"):
                 for user in users:
                     self.result(getattr(user, step)())
@@ -487,3 +490,31 @@ class Accused060Tests(Archive, StoredCase):
         self.start_nodes(2)
         self.network.run(10)
         self.assertEqual(self.network.result_of(self.client.get("k")).value, b"acknowledged")
+
+
+class Directories070Tests(Directories040Tests):
+    stored = Stored("0.7.0")
+
+
+class SharedLog070Tests(SharedLog040Tests):
+    stored = Stored("0.7.0")
+
+
+class Sealed070Tests(Sealed040Tests):
+    stored = Stored("0.7.0")
+
+
+class HalfSwitched070Tests(HalfSwitched040Tests):
+    stored = Stored("0.7.0")
+
+
+class Backup070Tests(Backup040Tests):
+    stored = Stored("0.7.0")
+
+
+class Gateways070Tests(Gateways040Tests):
+    stored = Stored("0.7.0")
+
+
+class Accused070Tests(Accused060Tests):
+    stored = Stored("0.7.0")
