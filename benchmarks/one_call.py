@@ -123,7 +123,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds is at least 1")
-    about, times = facts(), defaultdict[tuple[str, str], list[float]](list)
+    about, times = facts("etcd"), defaultdict[tuple[str, str], list[float]](list)
     with script(), ExitStack() as stack:
         stores = {f"kvtwist, {each}": start_kvtwist(stack, each) for each in ("each", "one")}
         # etcd is last: once gRPC runs, its threads abort some forked children before their exec.

@@ -21,12 +21,14 @@ from pathlib import Path
 
 from twisted.internet.testing import StringTransport
 
+from harness.databases import start_etcd
+from harness.machine import facts
 from harness.script import Failed, script
 from kvtwist.blocking import Client
 from kvtwist.redis.resp import Parser
 from kvtwist.storage.external.etcd.connection import HttpConnection
 from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports
-from tests.processes.databases import EtcdMembers, Gateways
+from tests.processes.databases import Gateways
 
 REQUESTS = 300
 START_SECONDS_MAX = 600
@@ -129,7 +131,7 @@ def of_parser(processes: Processes, name: str) -> float:
 
 def of_programs(processes: Processes) -> tuple[float, float]:
     """Of a gateway, and of a proxy in front of another one."""
-    url, (port, proxy_port) = EtcdMembers(processes, 1).url, free_ports(2)
+    url, (port, proxy_port) = start_etcd(processes, 1).url, free_ports(2)
 
     def start(name: str, *options: str) -> Program:
         program = processes.run((*CALLGRIND, *TWISTD, "-n", name, *options), name)
@@ -163,10 +165,10 @@ def main() -> None:
     if name := parser.parse_args().once:
         print(count(os.getpid(), Path(), PARSERS[name](), 10 * REQUESTS))
         return
-    if not (shutil.which("valgrind") and shutil.which("etcd")):
-        print("not measured: this needs valgrind and etcd")
+    if not shutil.which("valgrind"):
+        print("not measured: this needs valgrind")
         return
-    processes = Processes(nodes=0)
+    about, processes = facts("etcd"), Processes(nodes=0)
     try:
         print(f"{'1,000 instr.':<16}{'ours':>8}{'library':>9}{'request':>9}{'change':>9}")
         rows = zip(("http", "resp"), ("h11", "hiredis"), of_programs(processes), strict=True)
@@ -177,6 +179,7 @@ def main() -> None:
             ours, theirs = (of_parser(processes, f"{each}_{kind}") for each in ("own", library))
             change = f"{(theirs - ours) / whole:+.0%}"
             print(f"{f'{kind}, {library}':<16}{ours:>8.0f}{theirs:>9.0f}{whole:>9.0f}{change:>9}")
+        print(about)
     finally:
         processes.close()
 

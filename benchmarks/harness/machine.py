@@ -19,9 +19,12 @@ import kvtwist
 
 _CHECKOUT = Path(__file__).resolve().parents[2]
 
+ETCD = _CHECKOUT / ".venv/current-etcd/etcd"
+"""The etcd of all benchmarks. That on the ``PATH`` may be 3.4, whose transactions are slower."""
+
 _PROGRAMS = {
     "go": (r"go([\d.]+)", "go", "version"),
-    "etcd": (r"etcd Version: ([\d.]+)", "etcd", "--version"),
+    "etcd": (r"etcd Version: ([\d.]+)", str(ETCD), "--version"),
     "postgresql": (r"\) ([\d.]+)", "psql", "--version"),
     "redis": (r"v=([\d.]+)", "redis-server", "--version"),
 }
@@ -43,7 +46,7 @@ def facts(*programs: str) -> str:
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}, {_origin()}",
         "twisted": twisted.__version__,
-        **{name: _found(*_PROGRAMS[name]) for name in programs if name},
+        **{name: version_of(name) for name in programs if name},
     }
     return "".join(f"\n{fact}: {value}" for fact, value in found.items())
 
@@ -72,7 +75,9 @@ def _commit() -> str:
     return f"({commit}{', with changes' if is_changed else ''})"
 
 
-def _found(pattern: str, *command: str) -> str:
+def version_of(program: str) -> str:
+    """Return the version of a program that `facts` knows, or "not installed"."""
+    pattern, *command = _PROGRAMS[program]
     found = re.search(pattern, _output(*command))
     return found[1] if found else "not installed"
 

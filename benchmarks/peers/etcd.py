@@ -9,7 +9,7 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from harness.databases import start_etcd
+from harness.databases import check_etcd, start_etcd
 from harness.generator import Generator
 from harness.script import Failed
 from kvtwist.testing.processes import Processes
@@ -28,9 +28,10 @@ def build(stack: ExitStack) -> str:
 
     :raises Failed: something is not installed, or the build fails.
     """
+    check_etcd()
     has_client = (_GOCODE / "src/go.etcd.io/etcd/clientv3").is_dir()
-    if not (has_client and shutil.which("go") and shutil.which("etcd")):
-        raise Failed("install etcd-server, golang-go and golang-etcd-server-dev (Debian)")
+    if not (has_client and shutil.which("go")):
+        raise Failed("install golang-go and golang-etcd-server-dev (Debian)")
     program = f"{stack.enter_context(tempfile.TemporaryDirectory(prefix='kvtwist-'))}/etcdload"
     offline = {"GO111MODULE": "off", "GOPATH": str(_GOCODE), "GOTOOLCHAIN": "local", "GOFLAGS": ""}
     command = ("go", "build", "-o", program, str(Path(__file__).with_name("etcdload.go")))

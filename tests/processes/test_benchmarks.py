@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.processes.databases import EtcdMembers
+from tests.processes.databases import current_etcd
 from tests.processes.nodes import CHECKOUT, environment
 from tests.processes.postgresql import PostgresqlServer
 
@@ -15,19 +18,23 @@ SECONDS_MAX = 180.0
 INCREMENTS = "transactions.py --rows increment-2 --clients 2 --seconds 0.05"
 
 
+def run(command: str, checkout: Path = CHECKOUT) -> subprocess.CompletedProcess[str]:
+    script, *arguments = command.split()
+    return subprocess.run(
+        (sys.executable, checkout / "benchmarks" / script, *arguments),
+        capture_output=True,
+        text=True,
+        timeout=SECONDS_MAX,
+        env=environment(),
+        check=False,
+    )
+
+
 class BenchmarkTests(SynchronousTestCase):
     def output_of(self, command: str, missing: str = "") -> str:
         if missing:
             self.skipTest(missing)
-        script, *arguments = command.split()
-        done = subprocess.run(
-            (sys.executable, CHECKOUT / "benchmarks" / script, *arguments),
-            capture_output=True,
-            text=True,
-            timeout=SECONDS_MAX,
-            env=environment(),
-            check=False,
-        )
+        done = run(command)
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout
 
@@ -37,7 +44,23 @@ class BenchmarkTests(SynchronousTestCase):
 
     def test_gateways_have_no_log_entries(self) -> None:
         row = r"\nincrement-2 +2 +\S+ +\S+ +\S+ +- +\d+/\d+ +0  other key: p50"
-        self.assertRegex(self.output_of(f"{INCREMENTS} --engine etcd", EtcdMembers.missing()), row)
+        said = subprocess.check_output((current_etcd(), "--version"), text=True)
+        output = self.output_of(f"{INCREMENTS} --engine etcd")
+        self.assertRegex(output, row)
+        self.assertIn(f"\netcd: {said.split()[2]}\n", output)
+
+    def test_a_missing_or_old_etcd_is_refused(self) -> None:
+        checkout = Path(self.enterContext(TemporaryDirectory()))
+        shutil.copytree(CHECKOUT / "benchmarks", checkout / "benchmarks")
+        (checkout / "tests").symlink_to(CHECKOUT / "tests")
+        (etcd := checkout / ".venv/current-etcd/etcd").parent.mkdir(parents=True)
+        missing = run(f"{INCREMENTS} --engine etcd", checkout)
+        etcd.write_text("#!/bin/sh\necho etcd Version: 3.4.23\n")
+        etcd.chmod(0o755)
+        old = run(f"{INCREMENTS} --engine etcd", checkout)
+        for done, found in ((missing, "not installed"), (old, "3.4.23")):
+            self.assertEqual(done.returncode, 1)
+            self.assertRegex(done.stderr, f"^failed: .* is {found}: run .ci/current-etcd")
 
     def test_sizes_count_the_cpu_of_backends(self) -> None:
         """PostgreSQL's first process does none of the work."""
