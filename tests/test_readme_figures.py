@@ -41,6 +41,7 @@ class FigureTests(SynchronousTestCase):
 
     def test_jobs(self):
         self.assert_says(f"drain {measured('Queues', 'kvtwist, asyncio')[0][0]} jobs a second")
+        self.assert_says(f"processes drains {measured('Queues', '`--pool process`')[0][0]} jobs")
         for peer in ("procrastinate 3.10", "pgqueuer 1.6"):
             self.assert_says(f"{measured('Queues', peer)[0][1]} times {peer.split()[0]}'s")
 
