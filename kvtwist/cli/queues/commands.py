@@ -300,7 +300,7 @@ async def workers(client: Client, printer: Printer, prefix: bytes) -> int:
     start, and MEAN is their mean duration. OLDEST JOB has been running since SINCE. Times are in
     UTC.
 
-    Only "kvcli queue work" and "manage.py kvworker" list themselves, in releases after 0.6.0.
+    Only "kvcli queue work" and "manage.py kvworker" list themselves.
     The figures lag by up to 3 seconds. A killed worker stays for a minute after REPORTED.
     """
     from kvtwist.recipes.queues.managing.workers import all_workers
@@ -308,7 +308,7 @@ async def workers(client: Client, printer: Printer, prefix: bytes) -> int:
     found = await all_workers(client._kv, prefix)
     print_workers(printer, found)
     if not found and not printer.as_json:
-        printer.error("no workers are listed; a plain work() and workers up to 0.6.0 never are")
+        printer.error("no workers are listed; programs that call work() or take() never are")
     return EXIT_OK
 
 

@@ -138,7 +138,7 @@ def queue_metrics(
         Metric(
             "kvtwist_queue_workers",
             GAUGE,
-            "How many workers are listed. A plain work() and workers up to 0.6.0 are not.",
+            "How many workers are listed. Programs that call work() or take() are not.",
             {labels: listed[labels] for labels in named},
             ("queue", "prefix"),
         ),

@@ -121,7 +121,7 @@ function drawPage() {
   const queues = all.filter(each => each.name.text.toLowerCase().includes(byId("filter").value.toLowerCase()));
   const lines = (field, line) => queues.flatMap(each => each[field].map(row => line(each, row, reveal)));
   drawPanel("queues", QUEUE_TITLES, queues.map(each => lineOfQueue(each, each === queue, reveal)));
-  drawPanel("workers", WORKER_TITLES, lines("workers", lineOfWorker), "Plain work() calls and workers up to 0.6.0 are not listed.");
+  drawPanel("workers", WORKER_TITLES, lines("workers", lineOfWorker), "Programs that call work() or take() are not listed.");
   drawPanel("schedules", SCHEDULE_TITLES, lines("schedules", lineOfSchedule));
   drawJobs(queue);
 }
