@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from copy import copy
 from typing import Any, Final
 
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
@@ -10,6 +11,7 @@ from django.contrib.sessions.backends.base import CreateError, SessionBase, Upda
 from kvtwist.api.operations import TTL_SECONDS_MAX
 from kvtwist.blocking import Condition, Put
 from kvtwist.django.clients import shared_client
+from kvtwist.django.session_fallbacks import SessionFallbacks
 from kvtwist.errors import ConditionsFailed
 
 __all__ = ["SessionStore"]
@@ -21,7 +23,7 @@ EXPIRED_SECONDS: Final = 60
 because its request may save it again, and would otherwise take it for a logout."""
 
 
-class SessionStore(SessionBase):  # type: ignore[misc]
+class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
     """One session, under `key_prefix` and the value of the browser's cookie.
 
     Django derives the asynchronous methods from these.
@@ -35,11 +37,13 @@ class SessionStore(SessionBase):  # type: ignore[misc]
 
     def load(self) -> dict[str, Any]:
         key = self.session_key
-        record = shared_client().get(self._key(key)) if key else None
+        record = (
+            shared_client().get(self._key(key)) if key and self._validate_session_key(key) else None
+        )
         if record is not None:
             decoded = self.decode(record.value.decode(errors="replace"))
             data = decoded if isinstance(decoded, dict) else {}
-            if self.get_expiry_age(expiry=data.get("_session_expiry")) > 0:
+            if self._seconds_left(data) > 0:
                 return data
         self._session_key = None
         return {}
@@ -78,6 +82,13 @@ class SessionStore(SessionBase):  # type: ignore[misc]
     @classmethod
     def clear_expired(cls) -> None:
         """Nothing to do: the keys expire by themselves."""
+
+    def _seconds_left(self, data: dict[str, Any]) -> float:
+        """Return the expiry age of a session with *data*, whose key for the expiry is private."""
+        loaded = copy(self)
+        SessionBase.clear(loaded)  # not a subclass's methods, which may take this for a logout
+        SessionBase.update(loaded, data)
+        return float(loaded.get_expiry_age())
 
     def _validate_session_key(self, key: Any) -> bool:
         return bool(super()._validate_session_key(key)) and len(key) <= KEY_LENGTH_MAX

@@ -94,7 +94,7 @@ class Parser(HTTPChannel):
         super().__init__()
         self._admit = admit
         self._invite = invite
-        self._rest = b""
+        self._rest = self._request_line = b""
         transport: Any = _NoTransport()
         self.makeConnection(transport)
 
@@ -118,6 +118,14 @@ class Parser(HTTPChannel):
     def discard(self) -> None:
         """Free a partial request now. Its decoder is in a reference cycle with the parser."""
         self._transferDecoder = None
+        for request in self.requests:  # in case Twisted renames that private attribute
+            request.body.clear()
+
+    def lineReceived(self, line: bytes) -> None:
+        """Keep the request line, whose parts Twisted checks, but reveals only after the body."""
+        if not self.requests:
+            self._request_line = line
+        super().lineReceived(line)
 
     def setLineMode(self, extra: bytes = b"") -> None:
         """Twisted would go on with the next request at once."""
@@ -125,9 +133,9 @@ class Parser(HTTPChannel):
         super().setLineMode()
 
     def allHeadersReceived(self) -> None:
-        request, is_old = self.requests[0], self._version == b"HTTP/1.0"
-        request.method, request.announced_bytes = self._command, self.length or 0
-        target = self._path
+        method, target, version = self._request_line.split()
+        request, is_old = self.requests[0], version == b"HTTP/1.0"
+        request.method, request.announced_bytes = method, self.length or 0
         if not target.startswith(b"/") and (found := _ABSOLUTE_FORM.fullmatch(target)):
             if not found[1] or b"@" in found[1]:
                 raise Refused(400, "the URL must have a host, and no user name")

@@ -45,6 +45,7 @@ class WorkOptions(TypedDict, total=False):
     hang_seconds: Duration | None
     job_scope: Callable[[Any], object] | None
     raise_errors: bool
+    keep_context: bool
     stop: StopEvent | None
 
 
@@ -225,6 +226,8 @@ class TypedQueue(Generic[F, T, R]):
             `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
             the worker, and is raised here. This is for tests.
+        :param keep_context: if true, later jobs get the context variables that a plain handler
+            sets. See docs/guides/workers.md#context-variables.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):
@@ -265,10 +268,10 @@ class TypedQueue(Generic[F, T, R]):
         :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
             or if the client is closed.
         """
-        options = {} if stop is None else {"stop": stop}
-        return self._queue.repeat(
-            name, schedule, self._values.encode("", value), overlap=overlap, **options
-        )
+        options: dict[str, object] = {} if stop is None else {"stop": stop}
+        if overlap is not True:  # a program's fake queue may lack this keyword
+            options["overlap"] = overlap
+        return self._queue.repeat(name, schedule, self._values.encode("", value), **options)
 
     @returns_context_manager
     def take(self, **options: Unpack[TakeOptions]) -> AbstractContextManager[TypedJob[F, T, R]]:

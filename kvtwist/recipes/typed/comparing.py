@@ -106,6 +106,11 @@ def _distinct(elements: Iterable[object]) -> dict[object, object]:
         return {repr(each): each for each in elements}
 
 
+def is_model(value: object) -> bool:
+    """Whether *value* is an instance of a pydantic model."""
+    return hasattr(type(value), "model_extra")
+
+
 def parts(value: Any) -> Mapping[Any, object] | None:
     """Return the fields or elements by name or position; ``None`` for a value without parts."""
     if isinstance(value, Mapping):
@@ -116,8 +121,8 @@ def parts(value: Any) -> Mapping[Any, object] | None:
         return dict(enumerate(sorted(value, key=repr)))
     if dataclasses.is_dataclass(value):
         return {each.name: getattr(value, each.name, MISSING) for each in dataclasses.fields(value)}
-    if hasattr(value, "__pydantic_extra__"):
-        return {**vars(value), **(value.__pydantic_extra__ or {})}
+    if is_model(value):
+        return {**vars(value), **(value.model_extra or {})}
     cls: Any = type(value)
     lacks_equality = cls.__eq__ is object.__eq__ and not isinstance(value, Enum)
     return vars(value) if lacks_equality and hasattr(value, "__dict__") else None

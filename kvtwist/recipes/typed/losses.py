@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kvtwist.recipes.typed.comparing import MISSING, Path, are_equal, differences, parts
+from kvtwist.recipes.typed.comparing import MISSING, Path, are_equal, differences, is_model, parts
 
 
 def lost_by_class(written: object, read: object, union_members: frozenset[type]) -> str:
@@ -86,7 +86,7 @@ def _revealed(value: Any) -> object:
 def _record_class(value: object) -> type | None:
     """Return the class of a dataclass or a model, without generic parameters."""
     cls = type(value)
-    if hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__pydantic_fields__"):
+    if hasattr(cls, "__dataclass_fields__") or is_model(value):
         return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
     return None
 
