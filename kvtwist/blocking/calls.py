@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import _thread
 import inspect
-import queue
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -25,6 +24,7 @@ from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_function, checked_list
+from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
 from kvtwist.client.loop_client import described
 from kvtwist.forks import after_fork, notice_fork
@@ -48,11 +48,11 @@ class _MirrorThread:
 
     def __init__(self) -> None:
         self.number = 0
-        self._calls: queue.Queue[tuple[_Function, object, Elsewhere]] | None = None
+        self._calls: ThreadQueue[tuple[_Function, object, Elsewhere]] | None = None
 
     def call(self, function: _Function, change: object) -> Elsewhere:
         if self._calls is None:
-            self._calls = queue.Queue()
+            self._calls = ThreadQueue()
             _thread.start_new_thread(self._run, (worker,))
         result = Elsewhere()
         self._calls.put((function, change, result))
@@ -63,8 +63,8 @@ class _MirrorThread:
         self.number = threading.get_ident()
         while True:
             try:
-                function, change, result = self._calls.get(timeout=_IDLE_SECONDS)
-            except queue.Empty:
+                function, change, result = self._calls.get(_IDLE_SECONDS)
+            except TimeoutError:
                 if not own.is_inherited:
                     # Not after each change: a first scan would connect once for each key.
                     django_connections.close_old()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import _thread
 import atexit
-import queue
 import sys
 import threading
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.forks import after_fork, notice_fork
 from kvtwist.kv.log import StandardLog, write_record
 
@@ -27,6 +27,8 @@ FLUSH_SECONDS: Final = 1.0
 class _Handlers:
     """Calls handlers in order, on a thread that starts with the first. Only the I/O thread adds."""
 
+    _progress: threading.Condition
+
     def __init__(self, what: str, count_max: int) -> None:
         self._what = what
         self._count_max = count_max
@@ -34,43 +36,49 @@ class _Handlers:
 
     def forget(self) -> None:
         """Drop the records after a fork, because the parent writes them."""
-        self._records: queue.Queue[Callable[[], None]] | None = None
+        self._records: ThreadQueue[Callable[[], None]] | None = None
         self._number = self._writer = self._dropped = self._dropped_known = 0
+        self._added = self._handled = 0
 
     def flush(self) -> None:
         """Wait until the handlers have all records, but not for one that hangs."""
         if sys.is_finalizing():
             return
         notice_fork()
-        records = self._records
-        if records is not None and threading.get_ident() not in (self._number, self._writer):
-            with records.all_tasks_done:
-                records.all_tasks_done.wait_for(lambda: not records.unfinished_tasks, FLUSH_SECONDS)
+        if self._added and threading.get_ident() not in (self._number, self._writer):
+            with self._progress:
+                self._progress.wait_for(lambda: self._handled == self._added, FLUSH_SECONDS)
 
     def add(self, handle: Callable[[], None]) -> None:
         if self._records is None:
-            self._records, self._writer = queue.Queue(self._count_max), threading.get_ident()
+            self._records, self._writer = ThreadQueue(), threading.get_ident()
+            self._progress = threading.Condition()  # made only now, because gevent replaces locks
             atexit.register(self.flush)  # so late that it runs before the handlers are closed
-        try:
-            self._records.put_nowait(handle)
-        except queue.Full:
+        if len(self._records) < self._count_max:
+            self._added += 1
+            self._records.put(handle)
+        else:
             self._dropped += 1
         if not self._number:
             with suppress(RuntimeError):  # Python is exiting, or the next record tries again
                 self._number = _thread.start_new_thread(self._run, (self._records,))
 
-    def _run(self, records: queue.Queue[Callable[[], None]]) -> None:
+    def _run(self, records: ThreadQueue[Callable[[], None]]) -> None:
         while True:
             record = records.get()
             if records is not self._records:  # a greenlet survives a fork
                 return
             with suppress(SystemExit, KeyboardInterrupt):
                 record()
-                if records.empty() and (count := self._dropped - self._dropped_known):
+                if not records and (count := self._dropped - self._dropped_known):
                     self._dropped_known += count
                     write_record(f"{self._what} dropped because a handler was slow: {count}", None)
             del record
-            records.task_done()
+            if records is not self._records:  # it has survived a fork during the handler
+                return
+            with self._progress:
+                self._handled += 1
+                self._progress.notify_all()
 
 
 class ThreadLog(StandardLog):
