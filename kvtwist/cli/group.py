@@ -15,6 +15,7 @@ from kvtwist.cli.arguments import global_options_first, numbers_as_arguments
 from kvtwist.cli.exit_codes import EXIT_CODES
 from kvtwist.cli.quantities import DURATION
 from kvtwist.cli.show import Printer
+from kvtwist.cli.usage import MissingCommand
 from kvtwist.core.address import DEFAULT_PORT
 from kvtwist.core.text import excerpt
 
@@ -49,9 +50,20 @@ def finite(_: click.Context, __: click.Parameter, given: float | None) -> float 
     return given
 
 
+class _Subcommands(click.Group):
+    """A group that needs a command. Without one, click 8.1 would exit with 0."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args and self.no_args_is_help and not ctx.resilient_parsing:
+            raise MissingCommand(ctx)
+        return super().parse_args(ctx, args)
+
+
 class Commands(click.Group):
     """The commands. If the user types a command of another program, such as ``set``, the error
     names ours."""
+
+    group_class = _Subcommands
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         is_completing = ctx.resilient_parsing
@@ -185,7 +197,7 @@ def cli(
     context.obj = Invocation(peers, timeout, Printer(as_json), cert, insecure, cluster_id)
     if context.invoked_subcommand is None:
         if not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):
-            raise click.exceptions.NoArgsIsHelpError(context)
+            raise MissingCommand(context)
         context.invoke(cli.commands["shell"])
 
 

@@ -9,9 +9,16 @@ from kvtwist.core.text import printable
 _LETTERS_MAX = 400
 
 
+class MissingCommand(click.UsageError):
+    """A group was called without a command. The message is the group's help."""
+
+    def __init__(self, context: click.Context) -> None:
+        super().__init__(context.get_help(), context)
+
+
 def report_usage(error: click.ClickException) -> None:
     """Print one line about a wrong command line, or the help if that is missing."""
-    if isinstance(error, click.exceptions.NoArgsIsHelpError):
+    if isinstance(error, MissingCommand):
         click.echo(error.format_message(), err=True)
     else:
         click.echo(f"kvcli: {usage_line(error)}", err=True)

@@ -354,6 +354,12 @@ class UsageTests(CommandLineTestCase):
         self.patch(Invocation, "run", self.fail)
         self.patch(local, "run_local", self.fail)
 
+    def test_a_group_without_a_command(self) -> None:
+        for name in ("cert", "cluster", "member", "queue", "rebalance"):
+            code, out, err = self.kvcli(name)
+            self.assertEqual((code, out), (2, ""))
+            self.assertTrue(err.startswith(f"Usage: kvcli {name} "), err)
+
     def test_unknown_command(self) -> None:
         """An unknown command is one line of error."""
         self.assert_usage_error("gte", "k", says="gte")

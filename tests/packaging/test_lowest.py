@@ -20,6 +20,8 @@ EXTRA_TESTS = (
     "tests.recipes.typed.test_codecs",
     "tests.redis.test_scripts",
     "tests.cli.data.test_import_settings.EnvTests",
+    "tests.cli.test_main",
+    "tests.http.test_parser",
 )
 
 

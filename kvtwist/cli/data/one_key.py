@@ -72,7 +72,8 @@ async def put(
 
 @data_command(is_write=True)
 @bytes_argument("key")
-@click.argument("time", type=TIME_TO_LIVE)
+# Not as its type: "never" becomes None, which click before 8.3 takes for a missing argument.
+@click.argument("time", callback=lambda _, __, given: TIME_TO_LIVE(given))
 @_version_option
 @json_too
 async def touch(
