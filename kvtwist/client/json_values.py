@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from kvtwist.api.operations import checked_bytes
 from kvtwist.core.text import quoted
+
+JSON_TYPES: Final = frozenset[type]((dict, list, tuple, int, float, bool))
+"""For a value of one of these types, ``put`` suggests ``put_json``."""
 
 
 def to_json(name: str, value: Any) -> bytes:

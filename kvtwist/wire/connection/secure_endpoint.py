@@ -70,6 +70,9 @@ class _Attempt(Factory):
 
     def _failed(self, error: HelloRefused | None) -> None:
         if error is None:
-            error = HelloRefused("it hung up when TLS began: does it have a --cert?")
+            error = HelloRefused(
+                "it hung up when TLS began: does it have a --cert? It may also be a busy node, or "
+                "a proxy with no node behind it"
+            )
         if not self.when_made.called:
             self.when_made.errback(Failure(error))

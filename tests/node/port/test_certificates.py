@@ -175,7 +175,9 @@ class RefusalTests(SecureCase):
         """A client with a certificate meets a node without one."""
         self.cluster = DurableCluster(1, 1)
         self.cluster.found()
-        self.assertIn("does it have a --cert?", self.trouble_of(cert=self.certificates.admin()))
+        trouble = self.trouble_of(cert=self.certificates.admin())
+        for cause in ("does it have a --cert?", "busy", "a proxy with no node behind it"):
+            self.assertIn(cause, trouble)
 
     def test_other_machines(self) -> None:
         """A client without a certificate does not even connect to another machine."""
