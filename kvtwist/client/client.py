@@ -35,7 +35,7 @@ from kvtwist.api.operations import (
 from kvtwist.api.records import BatchResult, CallReport, Change, Record, TransactionResult
 from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.delete_record import delete_prefix
-from kvtwist.client.json_values import from_json, to_json
+from kvtwist.client.json_values import JSON_TYPES, from_json, to_json
 from kvtwist.client.mirror import Follower, Mirror, SnapshotFollower
 from kvtwist.client.redirects import Redirect, note_dialed, redirect_of
 from kvtwist.client.transaction_types import TwistedTransaction
@@ -77,6 +77,8 @@ PEERS_VARIABLE = "KVTWIST_PEERS"
 
 CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
 
+_system_random = random.SystemRandom().random
+
 
 class Client(Recipes, HasTypedViews):
     """A Twisted client of one cluster. Each request returns a Deferred, which you can await::
@@ -113,7 +115,8 @@ class Client(Recipes, HasTypedViews):
     :param on_call: a function that gets a `CallReport` of each finished call. It must not be
         a coroutine function. The blocking client calls it on a separate thread, and the others on
         the event loop. See docs/guides/slow-calls.md.
-    :param random: supplies the jitter of retries, for deterministic tests.
+    :param random: supplies the jitter of retries and the numbers of writes, for deterministic
+        tests. The default is the operating system's, which differs between copies of a process.
     :raises ConfigurationError: if `peers`, `cert` or `cluster_id` is invalid, or the client needs a
         certificate.
     """
@@ -132,8 +135,13 @@ class Client(Recipes, HasTypedViews):
         insecure: bool = False,
         cluster_id: str | None = None,
         on_call: Callable[[CallReport], object] | None = None,
-        random: Callable[[], float] = random.random,
+        random: Callable[[], float] = _system_random,
     ) -> None:
+        if isinstance(reactor, str | list | tuple):
+            raise ConfigurationError(
+                "kvtwist.client.Client is for Twisted, and its first argument is the reactor. In "
+                "other programs, import Client from kvtwist.blocking or kvtwist.aio"
+            )
         timeout_seconds = checked_timeout(timeout_seconds)
         self._consistency = checked_consistency(consistency)
         if on_call is not None:
@@ -224,6 +232,10 @@ class Client(Recipes, HasTypedViews):
         :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
+        if type(value) in JSON_TYPES:
+            raise TypeError(
+                f"a value is bytes or str, not {type(value).__name__}: use put_json to store JSON"
+            )
         if lease is not None:
             write = partial(fenced, held, self._kv.put, key, value)
             return leased(lease, self._kv, key, ttl_seconds is not None or keep_ttl, write)

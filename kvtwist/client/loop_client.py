@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from math import inf
 from os import PathLike
-from random import Random
 from typing import Any, Self, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -173,7 +172,6 @@ class LoopClient:
                 insecure=bool(redirect) or self._insecure,
                 cluster_id="" if redirect else self._cluster_id,
                 on_call=self._on_call,
-                random=Random().random,  # a fork in C does not reseed the global generator
             )
             client._kv.links.log = self._log
             if self._made is not None and redirect is None and self._made._kv.links.named == peers:

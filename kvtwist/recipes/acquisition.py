@@ -100,18 +100,26 @@ def used_twice(acquisition: Acquisition[Any]) -> RuntimeError:
     return RuntimeError(f"call {acquisition._call} again: each result is for one block")
 
 
-async def add_key(kv: KV, key: bytes, value: bytes, ttl_seconds: float) -> int | None:
+async def add_key(
+    kv: KV, key: bytes, value: bytes, ttl_seconds: float, written: set[bytes]
+) -> int | None:
     """Returns the version, or ``None`` if the key exists, or if there is no answer.
 
     After a cancellation the key is deleted again. Otherwise it would be taken until it expires.
+
+    :param written: gets *value* if that may have been stored, so that the caller can recognize it.
     """
     try:
-        return await shielded(
+        version = await shielded(
             kv.add(key, value, ttl_seconds=ttl_seconds),
             lambda version: kv.delete(key, version=version) if version else None,
         )
     except OutcomeUnknown:
+        written.add(value)
         return None
+    if version is not None:
+        written.add(value)
+    return version
 
 
 def unheard() -> None:
@@ -140,5 +148,8 @@ def checked_callback(on_lost: Callable[[], object] | None, log: Log) -> Callable
 
 
 def unique_name() -> bytes:
-    """The usual value of a lock: who has it, and a random part that tells it from all others."""
+    """The usual value of a lock: who has it, and a random part that tells it from all others.
+
+    Make it just before its use: copies of this process share all names from before their snapshot.
+    """
     return f"{socket.gethostname()} {os.getpid()} {uuid4().hex[:16]}".encode()

@@ -89,9 +89,9 @@ class Lock(Acquisition[HeldLock]):
         self._ttl_seconds = checked_lease(ttl_seconds, "lock")
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost, kv.links.log)
-        self._name = unique_name()
-        self._value = self._name if value is None else checked_bytes("value", value)
-        self._claim = Claim(kv, self._key, self._name, self._ttl_seconds)
+        self._written: set[bytes] = set()
+        self._value = None if value is None else checked_bytes("value", value)
+        self._claim = Claim(kv, self._key, unique_name(), self._ttl_seconds)
 
     async def _take(self) -> HeldLock:
         end_seconds = self._seconds() + self._wait_seconds
@@ -116,11 +116,12 @@ class Lock(Acquisition[HeldLock]):
                 record = await kv.get(key) or await self._wait_until_taken(end_seconds)
             else:
                 began = self._seconds()
-                version = await add_key(self._kv, key, self._value, ttl_seconds)
+                value = unique_name() if self._value is None else self._value
+                version = await add_key(kv, key, value, ttl_seconds, self._written)
                 if version is not None and is_in_time(kv, began, ttl_seconds):
                     return hold(kv, self._what, key, version, ttl_seconds, began, self._on_lost)
                 record = await kv.get(key)
-                if record is not None and (record.version == version or record.value == self._name):
+                if record is not None and (record.version == version or self._wrote(record)):
                     # The answer was late or lost, and the lease may end at any time.
                     with suppress(VersionMismatch, OutcomeUnknown):
                         await self._kv.delete(key, version=record.version)
@@ -131,6 +132,10 @@ class Lock(Acquisition[HeldLock]):
                 await self._claim.rest((end_seconds - self._seconds()) / 2)
                 record = await self._wait_until_free(record, end_seconds, pause_seconds)
             lost_races += 1
+
+    def _wrote(self, record: Record) -> bool:
+        """Whether *record* is from an earlier try. Others may use the program's own value, too."""
+        return self._value is None and record.value in self._written
 
     async def _wait_until_taken(self, end_seconds: float) -> Record | None:
         """Leave the free lock to the claimant. Returns the next holder, or ``None`` when it is time

@@ -82,12 +82,14 @@ class Permit(Acquisition[HeldLock]):
         self._ttl_seconds = checked_lease(ttl_seconds, "permit")
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost, kv.links.log)
-        self._name = unique_name()
+        self._name = b""
+        self._written: set[bytes] = set()
         self._ticket: HeldLock | None = None
         self._gate: Lock | None = None
         self._taking_gate: Deferred[Any] | None = None
 
     async def _take(self) -> HeldLock:
+        self._name = unique_name()
         end_seconds = self._kv.seconds() + self._wait_seconds
         try:
             held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)
@@ -107,6 +109,10 @@ class Permit(Acquisition[HeldLock]):
     def _ticket_seconds(self) -> float:
         return min(self._ttl_seconds, TICKET_TTL_SECONDS_MAX)
 
+    @property
+    def _has_live_ticket(self) -> bool:
+        return self._ticket is not None and self._ticket.seconds_left > 0
+
     async def _compete(self, end_seconds: float) -> HeldLock:
         while True:
             look = await self._look()
@@ -114,7 +120,7 @@ class Permit(Acquisition[HeldLock]):
             if not standing.may_take:
                 if self._kv.seconds() >= end_seconds:
                     raise LockTaken(f"{self._what} has no free permit: its limit is {self._limit}")
-                if standing.has_ticket and self._ticket is not None and self._ticket.seconds_left:
+                if standing.has_ticket and self._has_live_ticket:
                     await self._wait(look, end_seconds)
                 else:
                     await self._join_line()
@@ -122,6 +128,8 @@ class Permit(Acquisition[HeldLock]):
                 return held
 
     async def _join_line(self) -> None:
+        if self._ticket is not None:  # it is lost, perhaps in a snapshot with several copies
+            self._name = unique_name()
         kv, key = self._kv, ticket_key(self._prefix, self._name)
         ttl_seconds, began = self._ticket_seconds, kv.seconds()
         self._leave_line()
@@ -173,7 +181,8 @@ class Permit(Acquisition[HeldLock]):
     async def _try(self, standing: Standing) -> HeldLock | None:
         kv, ttl_seconds = self._kv, self._ttl_seconds
         key, began = standing.choice(kv.random()), kv.seconds()
-        version = await add_key(kv, key, self._name, ttl_seconds)
+        name = self._name if self._has_live_ticket else unique_name()
+        version = await add_key(kv, key, name, ttl_seconds, self._written)
         if version is None:
             return None
         try:
@@ -208,7 +217,7 @@ class Permit(Acquisition[HeldLock]):
         for item in (each for page in pages for each in page.items):
             if item.key.startswith(permits):
                 self._check_limit(item.key.removeprefix(permits).partition(b":")[0])
-                if item.value == self._name and item.key != taken:  # its answer was lost
+                if item.value in self._written and item.key != taken:  # its answer was lost
                     await _quietly(kv.delete(item.key, version=item.version))
                     continue
             items.append(item)

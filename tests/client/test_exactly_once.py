@@ -284,7 +284,7 @@ class FrozenTests(ExactlyOnceCase):
         self.patch(runner, "IDLE_MS", 500)
         client = self.cluster.client()
         self.result(client.increment("key-9"))
-        self.cluster.run(0.2)
+        self.cluster.run(0.1)
         writing = client.increment("key-9")
         self.cluster.run(0.0005)
         with self.network.cut(CLIENT_IP, ip_of(1)):
@@ -365,6 +365,7 @@ class ManyInFlightTests(ExactlyOnceCase):
             lambda: self.client.put_many({f"key-{number}": "x" for number in range(20)}),
         ):
             for seconds in (0.0, 0.0005, 1.3):
+                self.result(self.client.put_many({f"key-{number}": "0" for number in range(20)}))
                 self.network.host(ip_of(1)).freeze()
                 writing = write()
                 self.cluster.run(seconds)
@@ -477,6 +478,7 @@ class ForwardingTests(ExactlyOnceCase):
         self.result(client.put(key, "0"))
         with self.network.cut(CLIENT_IP, ip_of(2)):
             self.cluster.run(6.0)
+            self.result(client.put(key, "0"))  # opens a session for the new way
             self.network.host(ip_of(2)).freeze()
             between = self.boxes_to(2)
             counted = self.result(client.increment(key))

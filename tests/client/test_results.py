@@ -144,6 +144,8 @@ class RetryTests(SynchronousTestCase):
         timeouts = list[tuple[float, int]]()
 
         class Listener:
+            connection = object()
+
             def call(self, _: Any, arguments: Any, timeout_seconds: float) -> Deferred[Any]:
                 timeouts.append((timeout_seconds, arguments["timeout_ms"]))
                 return Deferred()

@@ -65,7 +65,7 @@ class Write:
     :ivar stamp_ms: log time, from the leader.
     :ivar generation: the partition's generation, as the client knew it.
     :ivar session: the client's session, or `NO_SESSION`.
-    :ivar seq: the client's number for this write. Each write has the next number; a retry has the
+    :ivar seq: the client's number for this write. Each write has a higher number; a retry has the
         same.
     :ivar lowest_unanswered: the client has the answers to all lower seqs, and never sends them
         again.

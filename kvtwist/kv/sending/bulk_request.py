@@ -188,6 +188,13 @@ class BulkRequest(Scatter, Generic[_Key]):
         work = max(work_seconds(len(indexes), size_bytes), work_seconds(0, answer_bytes))
         return arguments, weight_of(len(indexes), size_bytes), work
 
+    def may_send(self, indexes: list[int], route: Route) -> bool:
+        if not self._writes:
+            return True
+        attempt = route.connection, self.runner.seconds(), self.deadline
+        kept = [self._writes[index].keeps_session(*attempt) for index in indexes]
+        return all(kept)
+
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
         packed = answer["errors"]
         try:

@@ -30,8 +30,10 @@ from kvtwist.kv.log import Hook, Log
 from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.kv.sending.connection_log import ConnectionLog
 from kvtwist.kv.sending.detour import Detour
+from kvtwist.kv.sending.freezes import Freezes
 from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.boxes import BoxLimits
+from kvtwist.wire.clock import wall_clock
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
@@ -90,6 +92,7 @@ class Links:
         self.expected_id = expected_id
         self._random = random
         self.timeouts = timeouts
+        self.freezes = Freezes(wall_clock(reactor))
         call_soon = reactor.loop.call_soon if isinstance(reactor, LoopReactor) else None
         self._write_batch = WriteBatch(call_soon)
         self._is_stopped = False
@@ -229,6 +232,7 @@ class Links:
 
     def _pinged(self, link: Link) -> None:
         """*link* may have become quiet, or be heard again."""
+        self.freezes.count()
         route = self._routes.get(link.address)
         if link.is_quiet or (route and (route.link is not route.direct or route.detour.link)):
             self._choose(self.all())

@@ -42,6 +42,7 @@ from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.seen_revisions import SeenRevisions
+from kvtwist.kv.sending.session_scope import SessionScope, SessionScopes
 from kvtwist.kv.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, Windows
@@ -75,6 +76,7 @@ class RequestRunner:
         self._random = random
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
         self._renewal_sessions = ClientSessions(reactor, self._open_session, seconds)
+        self._scopes: dict[int, SessionScopes] = {}  # by partition
         self.windows = Windows(reactor, links.timeouts, timeout_seconds)
         self.windows.on_slow_answer = self._ask_about_disks
         self._next_disk_query_seconds = 0.0
@@ -152,7 +154,7 @@ class RequestRunner:
         return request
 
     def start(self, request: Request) -> None:
-        """Make the first attempt of a request that needs no other place in a window.
+        """Make an attempt of a request that needs no pause, and no other place in a window.
 
         The client sends it at once if it is connected to the leader, and if a write can have its
         place in a session at once. Otherwise it prepares these first.
@@ -160,14 +162,14 @@ class RequestRunner:
         partition, link = self.leaders.connected(request.key, request.is_stale)
         write_attempts = request.write_attempts
         if link is None:
-            self._prepare(request)
+            self._prepare(request, pauses=False)
         elif write_attempts is None or write_attempts.try_begin(request.command, partition):
             self._send(request, link)
         else:
             proceed = partial(self._session_opened, request)
             sessions = self._renewal_sessions if request.kind == RENEWALS else self.sessions
             if not sessions.wait_for_opening(request.key, request.end_seconds, proceed):
-                self._prepare(request)
+                self._prepare(request, pauses=False)
 
     def failed(self, request: Request, error: KvtwistError) -> None:
         """An attempt has failed: make another one, or fail *request*."""
@@ -243,8 +245,8 @@ class RequestRunner:
         trace.follow(request)
         return trace
 
-    def _prepare(self, request: Request) -> None:
-        preparing = Deferred.fromCoroutine(self._prepare_and_send(request))
+    def _prepare(self, request: Request, pauses: bool = True) -> None:
+        preparing = Deferred.fromCoroutine(self._prepare_and_send(request, pauses))
         if not preparing.called:  # otherwise a later one may have begun
             request.preparing = preparing
         preparing.addErrback(self._prepare_failed, request)
@@ -256,13 +258,13 @@ class RequestRunner:
         else:
             log_if_bug(failure)
 
-    async def _prepare_and_send(self, request: Request) -> None:
+    async def _prepare_and_send(self, request: Request, pauses: bool) -> None:
         """Find a node, and a place in a session for a write. Then send the request.
 
         :raises KvtwistError: when the time is up, or the client may not send the request again.
         """
         while True:
-            if request.last_error is not None:
+            if pauses and request.last_error is not None:
                 await self.pause(
                     request.attempts, request.end_seconds, request.last_error, request.refusals
                 )
@@ -278,6 +280,7 @@ class RequestRunner:
                 link = await self.leaders.reach(partition, request.is_stale, seconds)
             except KvtwistError as error:
                 self._check_retryable(request, error)
+                pauses = True
             else:
                 request.preparing = None
                 self._send(request, link)
@@ -289,6 +292,11 @@ class RequestRunner:
         left_seconds = request.end_seconds - now
         if left_seconds <= 0:
             self.failed(request, NotSent("there was no time left to send it"))
+            return
+        if write_attempts is not None and not write_attempts.keeps_session(
+            link.connection, now, request.end_seconds
+        ):
+            self.start(request)
             return
         request_id = None if write_attempts is None else write_attempts.request_id()
         if request_id is not None:
@@ -372,12 +380,17 @@ class RequestRunner:
             asked.addCallbacks(self.windows.expect_syncs_of, log_if_bug)
 
     def _open_session(self, key: bytes, deadline: float) -> Deferred[Values]:
-        arguments = {"key": key, "idle_ms": IDLE_MS}
+        first = SessionScopes(self.links, self._random, IDLE_MS / 1000)
+        scopes = self._scopes.setdefault(self.leaders.locate(key).number, first)
+        idle_seconds = scopes.idle_seconds(self.seconds(), deadline)
+        arguments = {"key": key, "idle_ms": whole_ms(idle_seconds)}
         request = Request(
             self, commands.OpenSession, arguments, deadline, deadline - self.seconds()
         )
         self.start(request)  # the writes that wait for it may have all places in the window
-        return request
+        return request.addCallback(
+            lambda answer: answer | {"scope": SessionScope(scopes, idle_seconds, self.seconds())}
+        )
 
     def _on_partition_map(self, partition_map: PartitionMap) -> None:
         settings = partition_map.settings

@@ -96,6 +96,10 @@ class Scatter:
         """Whether the key goes into another box. An exception ends the call."""
         raise NotImplementedError
 
+    def may_send(self, indexes: list[int], route: Route) -> bool:
+        """Whether a packed box may take *route* now. Otherwise its keys are queued again."""
+        return True
+
     def is_apart(self, part: Part) -> bool:
         """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
         return part.partition.is_doubtful or part.failures > 0
@@ -215,6 +219,10 @@ class Scatter:
             if isinstance(lane, Partition):
                 connect_seconds = runner.connect_seconds(self.deadline)
                 lane = await self._leaders.reach(lane, self.is_stale, connect_seconds)
+            if not self.may_send(indexes, lane):
+                self.queue(box)
+                window.leave(weight)
+                return
             route, sent_at = lane, runner.seconds()
             left = self.deadline - sent_at
             doublings = max([part.failures - part.refusals for part in box])

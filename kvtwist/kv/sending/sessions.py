@@ -18,6 +18,9 @@ Rule 3: when a partition no longer knows a session, no write continues in it. If
 write can have been carried out, the write starts again in another session. Otherwise its outcome is
 unknown (C6).
 
+Rule 4: after a reconnection or a freeze, only the writes that may have been carried out continue in
+a session (`kvtwist.kv.sending.session_scope`). The others start again in another one.
+
 The first write to a partition opens the session, and other writes wait for it. In a cluster in
 memory, a `Put` has no session and is sent once, because a session would cost more than the write.
 """
@@ -27,7 +30,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.protocols import amp
@@ -42,22 +45,28 @@ from kvtwist.errors import (
     SessionRefused,
     WrongGeneration,
 )
+from kvtwist.kv.sending.session_scope import SessionScope
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Put
+from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.request_id import pack_request_id
 from kvtwist.wire.retry_policy import CONDITION_ERRORS, is_retryable
 
 IDLE_MS = 10 * 60 * 1000
-"""A session expires after this time without a write. The next write opens another one."""
+"""A session expires after at most this time without a write. The next write opens another one."""
+SEQ_MAX: Final = 1 << 61
+"""A session that has skipped so many seqs is replaced, long before they would exceed 64 bits."""
 
 
 class ClientSession:
     """A session in one partition.
 
+    :param scope: limits the new writes that may use it; ``None`` allows all.
+
     :ivar partition: the partition's number.
     :ivar generation: the last known version of the partition's membership.
     :ivar mark: the lowest unanswered seq.
-    :ivar is_expired: whether the partition no longer knows the session.
+    :ivar is_expired: whether no more writes may begin in it.
 
     **Invariant:** mark <= every unanswered seq < mark + `ANSWERS_MAX`.
     """
@@ -65,6 +74,7 @@ class ClientSession:
     __slots__ = (
         "_is_serving",
         "_next_seq",
+        "_scope",
         "_unanswered",
         "_waiting",
         "generation",
@@ -74,7 +84,10 @@ class ClientSession:
         "partition",
     )
 
-    def __init__(self, partition: int, id: int, generation: int) -> None:
+    def __init__(
+        self, partition: int, id: int, generation: int, scope: SessionScope | None = None
+    ) -> None:
+        self._scope = scope
         self.partition = partition
         self.id = id
         self.generation = generation
@@ -87,6 +100,8 @@ class ClientSession:
 
     def try_reserve_seq(self) -> int | None:
         """A seq for a new write, or ``None`` if too many writes are unanswered."""
+        if not self._unanswered:
+            self._skip_seqs()
         seq = self._next_seq
         if self._waiting or seq - self.mark >= ANSWERS_MAX:
             return None
@@ -105,6 +120,16 @@ class ClientSession:
         self._serve()
         return waiting
 
+    def _skip_seqs(self) -> None:
+        if self._scope is not None:
+            self.mark = self._next_seq = self._next_seq + self._scope.skipped_seqs()
+
+    def admit(self, connection: Connection, now: float, deadline: float) -> bool:
+        """Return whether a write that was not carried out so far may use this session."""
+        if self.is_expired or self.mark > SEQ_MAX:
+            return False
+        return self._scope is None or self._scope.admit(connection, now, deadline)
+
     def request_id(self, seq: int) -> bytes:
         """The ``request_id`` of the write with this seq."""
         return pack_request_id(self.generation, self.id, seq, self.mark)
@@ -121,7 +146,7 @@ class ClientSession:
                 self._serve()
 
     def expire(self) -> None:
-        """The partition no longer knows this session: start no more writes in it."""
+        """Start no more writes in this session."""
         self.is_expired = True
         self._serve()
 
@@ -137,6 +162,8 @@ class ClientSession:
         try:
             while self._waiting:
                 waiting, count = next(iter(self._waiting.items()))
+                if not self._unanswered:
+                    self._skip_seqs()
                 first = self._next_seq
                 if not self.is_expired and first + count - self.mark > ANSWERS_MAX:
                     return
@@ -176,6 +203,7 @@ class ClientSessions:
     """The sessions of one client.
 
     :param open_session: sends an `kvtwist.wire.commands.OpenSession` for a key, with a deadline.
+        It can add the session's ``scope`` to the answer.
     :param seconds: the clock for deadlines.
 
     :ivar by_partition: an entry for each partition; empty while the client does not know the
@@ -246,7 +274,7 @@ class ClientSessions:
         return True
 
     def forget(self, session: ClientSession) -> None:
-        """Drop *session*, because the partition no longer knows it."""
+        """Drop *session*, so that the next write opens another one."""
         entry = self.by_partition[session.partition]
         if entry.session is session:
             entry.session = None
@@ -259,7 +287,9 @@ class ClientSessions:
         entry.opening_deadline = deadline
         try:
             answer = await self._open_session(key, deadline)
-            session = ClientSession(partition, answer["session"], answer["generation"])
+            session = ClientSession(
+                partition, answer["session"], answer["generation"], answer.get("scope")
+            )
         except BaseException:
             self._reactor.callLater(0, self._opening_ended, entry, None)
             raise
@@ -339,6 +369,17 @@ class WriteAttempts:
         """
         if self._session is None and self._sessions.are_used_for(command):
             self._session, self._seq = await self._sessions.reserve(partition, key, 1, deadline)
+
+    def keeps_session(self, connection: Connection | None, now: float, deadline: float) -> bool:
+        """Check the session before an attempt. After ``False``, the write must begin again."""
+        session = self._session
+        if session is None or self.is_unknown or connection is None:
+            return True
+        if session.admit(connection, now, deadline):
+            return True
+        self._sessions.forget(session)
+        self.end()
+        return False
 
     def request_id(self) -> bytes | None:
         """The ``request_id`` for the next attempt; ``None`` for a write without a session."""

@@ -39,7 +39,7 @@ These are four numbers of eight bytes each, big-endian (`kvtwist.wire.request_id
 1. ``generation``: the version of the partition's membership.
 2. ``session``: the number of a session. `OpenSession` returns both for a key of the partition. A
    session belongs to one partition.
-3. ``seq``: the number of the write in the session. The sender adds 1 for each new write.
+3. ``seq``: the number of the write in the session. Each new write gets a higher one.
 4. the *mark*: the lowest ``seq`` without an answer.
 
 The partition carries out each ``seq`` once and remembers the answer. So the sender may send a write

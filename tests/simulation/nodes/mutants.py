@@ -36,6 +36,7 @@ from kvtwist.errors import KvtwistError, SessionRefused, Unavailable
 from kvtwist.kv.kv import KV
 from kvtwist.kv.scan import _Partition
 from kvtwist.kv.sending.maps import Maps
+from kvtwist.kv.sending.session_scope import SessionScope
 from kvtwist.kv.sending.sessions import WriteAttempts
 from kvtwist.node.controller import reconfiguration
 from kvtwist.node.controller.map_follower import MapFollower
@@ -966,6 +967,12 @@ def lost_session_begins_anew(patch: Patch) -> None:
         return classify_error
 
     patch.replace(WriteAttempts, "classify_error", made)
+
+
+@mutant
+def copies_share_seqs(patch: Patch) -> None:
+    """Copies of a process give their next writes the same seq."""
+    patch.replace(SessionScope, "skipped_seqs", instead(lambda _: 0))
 
 
 # -- locks --------------------------------------------------------------------------------------

@@ -43,6 +43,7 @@ from tests.simulation.nodes.lock_users import LockUsers
 from tests.simulation.nodes.plan import Plan, draw
 from tests.simulation.nodes.salvaging import must_ask_for_salvage, salvaged
 from tests.simulation.nodes.scanner import Scanner
+from tests.simulation.nodes.serverless import Serverless
 from tests.simulation.nodes.settling import strange_data, unequal, unsettled
 from tests.simulation.nodes.slow_reads import slow_reads
 from tests.simulation.nodes.status_check import StatusCheck
@@ -138,6 +139,7 @@ class Simulation:
         self.scanner = Scanner(plan.seed, self.network, self.history, self.addresses)
         self.lock_users = LockUsers(plan.seed, self.network, self.history, self.addresses)
         self.watcher = Watcher(plan, self.network, self.history, self.addresses)
+        self.serverless = Serverless(plan.seed, self.network, self.history, self.addresses)
         self.status = StatusCheck(self.network, self.machines, self.inspector)
         self._logged: list[str] = []
 
@@ -239,6 +241,7 @@ class Simulation:
         self._start_programs()
         self.nemesis.begin()
         self._run_for(self.plan.chaos_seconds)
+        self.serverless.stop()
         self.nemesis.stop()
 
     def _start_programs(self) -> None:
@@ -246,6 +249,8 @@ class Simulation:
         self.watcher.start()
         if self.plan.locks:
             self.lock_users.start()
+        if self.plan.seed % 3 == 1:
+            self.serverless.start()
 
     def _lost_groups(self) -> set[int]:
         """The groups that only salvage can help, once it is decided which ones these are."""

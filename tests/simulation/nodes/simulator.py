@@ -92,6 +92,8 @@ MINIMUM_PER_RUN = {
     "disk: unsynced writes lost": 0.3,
     "network: packets held up": 1.0,
     "network: late packets": 1.0,
+    "network: copied instances": 0.3,
+    "network: frozen instances": 0.1,
 }
 
 HUNTED = (
@@ -99,6 +101,7 @@ HUNTED = (
     "applied_index_in_another_batch",
     "cached_range_keeps_removed_keys",
     "condition_protects_its_own_key_only",
+    "copies_share_seqs",
     "dropped_before_committed",
     "map_used_before_saved",
     "never_synced",

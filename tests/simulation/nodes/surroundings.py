@@ -14,7 +14,7 @@ from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller import layout, planner, rows
 from kvtwist.core.state import changes
-from kvtwist.kv.sending import sessions
+from kvtwist.kv.sending import runner
 from kvtwist.kv.watching import watch_polls
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
@@ -76,7 +76,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(watch_polls, "WAIT_SECONDS", instead(2.0))
         patch.replace(receiver, "BATCH_BYTES", instead(plan.snapshot_piece_bytes))
         patch.replace(receiver, "IDLE_SECONDS_MAX", instead(2.0))
-        patch.replace(sessions, "IDLE_MS", instead(plan.session_idle_ms))
+        patch.replace(runner, "IDLE_MS", instead(plan.session_idle_ms))
         patch.replace(locks, "unique_name", instead(partial(_name, count())))
         patch.replace(record_cache, "GROUP_BYTES_MAX", instead(plan.recent_bytes))
         patch.replace(record_cache, "RECORD_BYTES_MAX", instead(plan.cached_record_bytes))

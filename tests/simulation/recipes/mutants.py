@@ -46,7 +46,7 @@ def trusts_too_long(patch: Patch) -> None:
 def permit_overwrites(patch: Patch) -> None:
     """A permit that was free in the scan is taken without a condition."""
 
-    def put(store: Any, key: bytes, value: bytes, ttl_seconds: float) -> Any:
+    def put(store: Any, key: bytes, value: bytes, ttl_seconds: float, _: Any) -> Any:
         return store.put(key, value, ttl_seconds=ttl_seconds)
 
     patch.replace(semaphores, "add_key", instead(put))
