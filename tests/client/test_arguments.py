@@ -7,8 +7,8 @@ from math import nan
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import blocking
-from kvtwist.client import Condition, Get, Put
-from kvtwist.errors import LockLost, ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.client import Client, Condition, Get, Put
+from kvtwist.errors import ConfigurationError, LockLost, ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.testing import SimulatedCluster
 
 
@@ -117,6 +117,16 @@ class UpdateTests(ClusterCase):
 
 
 class WrongArgumentTests(ClusterCase):
+    def test_peers_in_place_of_the_reactor(self):
+        for peers in (":1", [":1"]):
+            error = self.assertRaises(ConfigurationError, Client, peers)
+            self.assertIn("kvtwist.blocking", str(error))
+
+    def test_put_suggests_put_json(self):
+        for value in ({"x": 1}, [1], 1):
+            self.assertIn("put_json", str(self.assertRaises(TypeError, self.kv.put, "a", value)))
+        self.assertNotIn("json", str(self.assertRaises(TypeError, self.kv.put, "a", bytearray())))
+
     def test_the_argument_is_named(self):
         kv, text = self.kv, ("a", "b")
         wrong = [
