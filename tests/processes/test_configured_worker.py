@@ -5,7 +5,6 @@ import subprocess
 import sys
 import venv
 from contextlib import closing
-from importlib.util import find_spec
 from itertools import count
 from sysconfig import get_path
 
@@ -242,8 +241,6 @@ class LogTests(WorkerCase):
         self.assertIn("it was cancelled", worker.output)
 
     def test_the_log_file_and_metrics_of_the_guide(self):
-        if find_spec("prometheus_client") is None:
-            raise SkipTest("prometheus-client is not installed")
         rotation = "\n    os.rename('worker.log', f'worker.log.{job.id}')"
         self.write(block("guides/workers.md", "WatchedFileHandler") + rotation)
         self.write(block("guides/workers.md", "MultiProcessCollector"), "exporter.py")

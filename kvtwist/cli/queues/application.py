@@ -24,7 +24,7 @@ from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0
-DEFAULT_PEERS_VARIABLE: Final = "_KVTWIST_DEFAULT_PEERS"
+DEFAULT_PEERS_VARIABLE: Final = "_KVWORKER_DEFAULT_PEERS"
 
 
 class Application:
