@@ -75,6 +75,9 @@ CERT_VARIABLE = "KVTWIST_CERT"
 
 PEERS_VARIABLE = "KVTWIST_PEERS"
 
+DEFAULT_PEERS_VARIABLE = "_KVWORKER_DEFAULT_PEERS"
+"""The default of ``kvcli queue work``, while the application's import may still set the peers."""
+
 CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
 
 _system_random = random.SystemRandom().random
@@ -855,7 +858,7 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
     :raises ConfigurationError: when there are none, or one cannot be read.
     """
     if peers is None:
-        peers = os.environ.get(PEERS_VARIABLE)
+        peers = os.environ.get(PEERS_VARIABLE, os.environ.get(DEFAULT_PEERS_VARIABLE))
     if peers is None:
         raise ConfigurationError(
             f'name some nodes: Client(":8001,:8002"), or the variable {PEERS_VARIABLE}'

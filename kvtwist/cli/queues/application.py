@@ -18,13 +18,17 @@ from kvtwist import aio, blocking
 from kvtwist.cli.group import Invocation
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.client import Client
-from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE
+from kvtwist.client.client import (
+    CERT_VARIABLE,
+    CLUSTER_ID_VARIABLE,
+    DEFAULT_PEERS_VARIABLE,
+    PEERS_VARIABLE,
+)
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0
-DEFAULT_PEERS_VARIABLE: Final = "_KVWORKER_DEFAULT_PEERS"
 
 
 class Application:

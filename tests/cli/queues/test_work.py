@@ -104,7 +104,8 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(self.peers_after(source, "--peers=:3"), [3, 2])
 
     def test_an_import_that_sets_no_cluster_gets_the_default(self):
-        for source in ("kv = Client()", "kv = Client(os.environ['KVTWIST_PEERS'])"):
+        once = "assert 'SEEN' not in os.environ; os.environ['SEEN'] = ''; kv = Client()"
+        for source in (once, "kv = Client(os.environ['KVTWIST_PEERS'])"):
             self.assertEqual(self.peers_after(source), [8001, 8001])
 
     def test_a_schedule_without_overlap(self):
