@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import queue
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -16,6 +15,7 @@ from kvtwist.blocking import calls
 from kvtwist.blocking.django_caches import call_with_caches
 from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals
+from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
 from kvtwist.forks import notice_fork
@@ -52,8 +52,7 @@ class Threads:
 
     def __init__(self) -> None:
         self._loop = calls.worker.loop
-        self._calls: queue.SimpleQueue[tuple[Callable[[], object], Deferred[Any]] | None]
-        self._calls = queue.SimpleQueue()  # looked up only now, because gevent replaces it
+        self._calls: ThreadQueue[tuple[Callable[[], object], Deferred[Any]] | None] = ThreadQueue()
         self._count = self._idle = 0
         self._abandoned: set[Deferred[object]] = set()
 

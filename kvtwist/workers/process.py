@@ -51,6 +51,8 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
     grace_seconds = max(each.options.grace_seconds for each in consumers)
     make = partial(assemble, consumers, () if is_brief else schedules, variables)
     if all(isinstance(each, blocking.Queue) for each in queues):
+        if any(each.pool.jobs_per_process for each in consumers):
+            _check_gevent()
         with serving(grace_seconds) as connect:
             blocking_work.work_until_stopped(lambda threads: connect(make(threads)), None, ())
     elif all(isinstance(each, aio.Queue) for each in queues):
@@ -87,6 +89,17 @@ def limit_exit(code: int) -> None:
         with suppress(OSError, ValueError):
             stream.flush()
     ExitLimit(code, EXIT_SECONDS).start()
+
+
+def _check_gevent() -> None:
+    """Refuse a process pool if gevent's `subprocess` would run on a real I/O thread, and fail."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    if is_patched and is_patched("subprocess") and not is_patched("threading"):
+        raise ConfigurationError(
+            "--pool process cannot start children, because gevent has patched subprocess but not "
+            "threading, as `import grequests` does: call gevent.monkey.patch_all() before that "
+            "import, or use --pool thread"
+        )
 
 
 async def _serve_tasks(make: Callable[[], Group]) -> None:

@@ -96,3 +96,14 @@ class PatchAllTests(SynchronousTestCase):
 
     def test_coroutines_in_processes(self):
         self.check_worker("coroutine", "process")
+
+
+class RealThreadTests(PatchAllTests):
+    """``import grequests`` patches in this way."""
+
+    patching = "from gevent import monkey; monkey.patch_all(thread=False, select=False)"
+
+    def test_process_pool(self):
+        self.assertIn("call gevent.monkey.patch_all()", self.work("plain", "process", status=2))
+        self.patching = f"{PatchAllTests.patching}\n{self.patching}"
+        self.check_worker("plain", "process")

@@ -6,8 +6,8 @@ import asyncio
 import faulthandler
 import os
 import signal
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
@@ -112,14 +112,27 @@ class Child:
                 self._is_handling = False
 
         loop, variables, worker = asyncio.get_running_loop(), copy_context(), self._worker
-        source, waiter = self._consumer.queue._twisted()._source, ThreadPoolExecutor(1)
+        source, jobs = self._consumer.queue._twisted()._source, self._jobs_on(loop)
         self._leftovers.watch_loop()
         worker.send("ready", __version__, os.getpid())
-        while not worker.is_killed and (job := await loop.run_in_executor(waiter, worker.jobs.get)):
+        while not worker.is_killed and (job := await jobs.get()):
             attempt: Any = RemoteAttempt(worker, loop, source, job)
             self._leftovers.begin_job()
             running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables, self._keeps)
             await running.result.addBoth(self._report, attempt).asFuture(loop)
+
+    def _jobs_on(self, loop: asyncio.AbstractEventLoop) -> asyncio.Queue[Any]:
+        """Forward the worker's jobs to *loop*. An executor's own queue can fail under gevent."""
+        jobs = asyncio.Queue[Any]()
+
+        def forward() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                for job in iter(self._worker.jobs.get, None):
+                    loop.call_soon_threadsafe(jobs.put_nowait, job)
+                loop.call_soon_threadsafe(jobs.put_nowait, None)
+
+        threading.Thread(target=forward, name="kvtwist-pool", daemon=True).start()
+        return jobs
 
     def _report(self, outcome: Any, attempt: RemoteAttempt) -> None:
         """Tell the worker how the handler has ended. Only this process has the traceback."""

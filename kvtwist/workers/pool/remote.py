@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import queue
 import select
 import socket
 import threading
@@ -19,6 +18,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Condition
+from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.errors import ConditionsFailed, LockLost, Unavailable
 from kvtwist.recipes.queues.claiming.claims import send_fenced, why_overtaken
 from kvtwist.recipes.queues.model import failures
@@ -46,10 +46,9 @@ class WorkerConnection:
     def __init__(self, descriptor: int, orders: int) -> None:
         for each in (descriptor, orders):
             os.set_inheritable(each, False)
-        self.jobs: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self.jobs: ThreadQueue[Any] = ThreadQueue()
         self._pid, self._orders = os.getpid(), orders
-        self._socket, self._sending = socket.socket(fileno=descriptor), threading.Lock()
-        self._socket.setblocking(True)
+        self._descriptor, self._sending = descriptor, threading.Lock()
         self._numbers, self._calls = count(1), dict[int, Future[Any]]()
         self._is_closed = False
         threading.Thread(target=self._read, name="kvtwist-pool", daemon=True).start()
@@ -68,7 +67,7 @@ class WorkerConnection:
     def send(self, *message: object) -> None:
         if not self.is_inherited:
             with self._sending, suppress(ConnectionError):  # the guard ends this process then
-                self._socket.sendall(encode(*message))
+                _write_all(self._descriptor, encode(*message))
 
     def call(self, job: int, name: str, *arguments: object) -> tuple[int, Future[Any]]:
         """Call the worker's attempt. Returns the number of the call, and its answer."""
@@ -83,6 +82,9 @@ class WorkerConnection:
         return number, answer
 
     def _read(self) -> None:
+        # Under gevent, only the thread that has made a socket object can wait for it.
+        self._socket = socket.socket(fileno=self._descriptor)
+        self._socket.setblocking(True)
         with self._socket.makefile("rb") as lines, suppress(OSError, ValueError):
             for line in lines:
                 match decode(line):
@@ -101,6 +103,17 @@ class WorkerConnection:
             while True:
                 _, answer = self._calls.popitem()
                 answer.set_exception(LockLost("the job is lost: its worker no longer answers"))
+
+
+def _write_all(descriptor: int, data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        try:
+            rest = rest[os.write(descriptor, rest) :]
+        except BlockingIOError:  # gevent makes every socket non-blocking
+            poll = select.poll()
+            poll.register(descriptor, select.POLLOUT)
+            poll.poll()
 
 
 def _described(error: BaseException, event: Event) -> failures.ChildError:
