@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection
 from math import inf
 from typing import Any, Self
+
+from twisted.internet.interfaces import IReactorCore
 
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.text import quoted
@@ -16,7 +19,7 @@ from kvtwist.kv.sending.node_calls import NodeCalls
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.scan_pages import ScanPages
 from kvtwist.kv.sending.tracing import Trace
-from kvtwist.wire.clock import lease_clock, wall_clock
+from kvtwist.wire.clock import lease_clock
 
 
 class View:
@@ -79,7 +82,7 @@ class View:
 
     def wall_seconds(self) -> float:
         """Return the Unix time by this machine's clock, or the simulated time."""
-        return wall_clock(self.reactor)()
+        return time.time() if IReactorCore.providedBy(self.reactor) else self.seconds()
 
     def trace(self, operation: str, whole_key: bytes) -> Trace:
         """Begin the trace of a call."""

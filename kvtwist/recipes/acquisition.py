@@ -101,13 +101,17 @@ def used_twice(acquisition: Acquisition[Any]) -> RuntimeError:
 
 
 async def add_key(
-    kv: KV, key: bytes, value: bytes, ttl_seconds: float, written: set[bytes]
+    kv: KV,
+    key: bytes,
+    value: bytes,
+    ttl_seconds: float,
+    on_written: Callable[[tuple[bytes, bytes]], None] = lambda _: None,
 ) -> int | None:
     """Returns the version, or ``None`` if the key exists, or if there is no answer.
 
     After a cancellation the key is deleted again. Otherwise it would be taken until it expires.
 
-    :param written: gets *value* if that may have been stored, so that the caller can recognize it.
+    :param on_written: gets the key and the value if they were stored, or may have been.
     """
     try:
         version = await shielded(
@@ -115,10 +119,10 @@ async def add_key(
             lambda version: kv.delete(key, version=version) if version else None,
         )
     except OutcomeUnknown:
-        written.add(value)
+        on_written((key, value))
         return None
     if version is not None:
-        written.add(value)
+        on_written((key, value))
     return version
 
 

@@ -89,11 +89,11 @@ class Lock(Acquisition[HeldLock]):
         self._ttl_seconds = checked_lease(ttl_seconds, "lock")
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost, kv.links.log)
-        self._written: set[bytes] = set()
+        self._written: set[tuple[bytes, bytes]] = set()
         self._value = None if value is None else checked_bytes("value", value)
-        self._claim = Claim(kv, self._key, unique_name(), self._ttl_seconds)
 
     async def _take(self) -> HeldLock:
+        self._claim = Claim(self._kv, self._key, unique_name(), self._ttl_seconds)
         end_seconds = self._seconds() + self._wait_seconds
         try:
             held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)
@@ -117,7 +117,7 @@ class Lock(Acquisition[HeldLock]):
             else:
                 began = self._seconds()
                 value = unique_name() if self._value is None else self._value
-                version = await add_key(kv, key, value, ttl_seconds, self._written)
+                version = await add_key(kv, key, value, ttl_seconds, self._written.add)
                 if version is not None and is_in_time(kv, began, ttl_seconds):
                     return hold(kv, self._what, key, version, ttl_seconds, began, self._on_lost)
                 record = await kv.get(key)
@@ -135,7 +135,7 @@ class Lock(Acquisition[HeldLock]):
 
     def _wrote(self, record: Record) -> bool:
         """Whether *record* is from an earlier try. Others may use the program's own value, too."""
-        return self._value is None and record.value in self._written
+        return self._value is None and (self._key, record.value) in self._written
 
     async def _wait_until_taken(self, end_seconds: float) -> Record | None:
         """Leave the free lock to the claimant. Returns the next holder, or ``None`` when it is time

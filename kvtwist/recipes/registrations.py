@@ -114,7 +114,7 @@ class Registering(Acquisition[Registration]):
         while True:
             began = kv.seconds()
             if not await self._is_still_there():
-                self._version = await add_key(kv, key, self._value, ttl_seconds, set())
+                self._version = await add_key(kv, key, self._value, ttl_seconds)
             if self._version is None:
                 await self._wait_for_other(end_seconds)
             elif is_in_time(kv, began, ttl_seconds):

@@ -83,7 +83,7 @@ class Permit(Acquisition[HeldLock]):
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost, kv.links.log)
         self._name = b""
-        self._written: set[bytes] = set()
+        self._written: set[tuple[bytes, bytes]] = set()
         self._ticket: HeldLock | None = None
         self._gate: Lock | None = None
         self._taking_gate: Deferred[Any] | None = None
@@ -182,7 +182,7 @@ class Permit(Acquisition[HeldLock]):
         kv, ttl_seconds = self._kv, self._ttl_seconds
         key, began = standing.choice(kv.random()), kv.seconds()
         name = self._name if self._has_live_ticket else unique_name()
-        version = await add_key(kv, key, name, ttl_seconds, self._written)
+        version = await add_key(kv, key, name, ttl_seconds, self._written.add)
         if version is None:
             return None
         try:
@@ -217,7 +217,8 @@ class Permit(Acquisition[HeldLock]):
         for item in (each for page in pages for each in page.items):
             if item.key.startswith(permits):
                 self._check_limit(item.key.removeprefix(permits).partition(b":")[0])
-                if item.value in self._written and item.key != taken:  # its answer was lost
+                # The answer to an earlier try was lost.
+                if (item.key, item.value) in self._written and item.key != taken:
                     await _quietly(kv.delete(item.key, version=item.version))
                     continue
             items.append(item)

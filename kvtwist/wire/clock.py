@@ -101,14 +101,6 @@ def lease_clock(reactor: Any) -> Callable[[], float]:
     return seconds
 
 
-def wall_clock(reactor: Any) -> Callable[[], float]:
-    """A function that returns the Unix time. A simulated reactor has its own clock."""
-    if IReactorCore.providedBy(reactor):
-        return time.time
-    seconds: Callable[[], float] = reactor.seconds
-    return seconds
-
-
 def _seconds_with_sleep() -> float:
     if sys.platform == "win32":
         seconds = time.monotonic()  # counts the sleep there

@@ -1,13 +1,16 @@
 """Clients in processes that are frozen, or started several times from one memory snapshot."""
 
 import contextlib
+import time
 from itertools import count
 
 from twisted.internet.error import ConnectionLost
+from twisted.internet.testing import MemoryReactor
 
 from kvtwist.client import Client, Increment
 from kvtwist.core.state import sessions
 from kvtwist.errors import LockTaken, OutcomeUnknown, VersionMismatch
+from kvtwist.kv.sending.freezes import Freezes
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase
 from tests.simulation.memory_snapshots import copy_process
@@ -143,6 +146,10 @@ class PauseTests(ProcessCase):
             self.result(self.program.increment("n"))
         self.assertEqual(openings, [])
 
+    def test_a_mocked_clock_is_no_freeze(self):
+        self.patch(time, "time", count(step=15).__next__)
+        self.assertEqual(Freezes(MemoryReactor()).count(), 0)
+
 
 class ReconnectionTests(ProcessCase):
     def test_they_evict_no_session_that_a_retry_needs(self):
@@ -156,6 +163,13 @@ class ReconnectionTests(ProcessCase):
                 self.result(self.program.put("{n}other", ""))
                 self.cluster.run(0.5)
         self.assertEqual(self.result(writing).number, 2)
+
+    def test_small_bulk_calls_keep_their_order(self):
+        self.break_connections(self.host)
+        calls = [self.program.put_many({"k": each}) for each in "123"]
+        for call in calls:
+            self.result(call)
+        self.assertEqual(self.get("k"), b"3")
 
     def test_a_short_session_serves_no_long_call(self):
         for _ in range(3):

@@ -155,9 +155,12 @@ class BulkRequest(Scatter, Generic[_Key]):
         missing = [at for at in part.indexes if at not in writes or not writes[at].request_id()]
         if not missing:
             return True
+        # A box that had to be packed again would fall behind those of later calls.
+        partition = part.partition
+        sessions.forget_unusable(partition.number, partition.route.connection, self.deadline)
 
         async def reserve() -> None:
-            number, key = part.partition.number, self.keys[missing[0]]
+            number, key = partition.number, self.keys[missing[0]]
             session, first = await sessions.reserve(number, key, len(missing), self.deadline)
             for seq, index in enumerate(missing, first):
                 writes[index] = WriteAttempts(sessions, session, seq)
@@ -188,12 +191,12 @@ class BulkRequest(Scatter, Generic[_Key]):
         work = max(work_seconds(len(indexes), size_bytes), work_seconds(0, answer_bytes))
         return arguments, weight_of(len(indexes), size_bytes), work
 
-    def may_send(self, indexes: list[int], route: Route) -> bool:
+    def leave_unusable_sessions(self, indexes: list[int], route: Route) -> bool:
         if not self._writes:
-            return True
+            return False
         attempt = route.connection, self.runner.seconds(), self.deadline
-        kept = [self._writes[index].keeps_session(*attempt) for index in indexes]
-        return all(kept)
+        left = [self._writes[index].leave_unusable_session(*attempt) for index in indexes]
+        return any(left)
 
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
         packed = answer["errors"]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+import sys
+import time
+from typing import Any, Final
+
+from twisted.internet.interfaces import IReactorCore
 
 FREEZE_SECONDS_MIN: Final = 5.0
 """A shorter gap may be a busy event loop."""
@@ -12,13 +15,13 @@ FREEZE_SECONDS_MIN: Final = 5.0
 class Freezes:
     """Counts the gaps between calls of `count`, which a connected client makes every second.
 
-    :param wall_seconds: the wall clock, which may be the only one that a restored machine corrects.
-        A step of that clock counts as a freeze.
+    It reads the wall clock, which may be the only one that a restored machine corrects.
+    A step of that clock counts as a freeze.
     """
 
-    def __init__(self, wall_seconds: Callable[[], float]) -> None:
-        self._wall_seconds = wall_seconds
-        self._ran_at = wall_seconds()
+    def __init__(self, reactor: Any) -> None:
+        self._wall_seconds = _unix_seconds if IReactorCore.providedBy(reactor) else reactor.seconds
+        self._ran_at = self._wall_seconds()
         self._count = 0
 
     def count(self) -> int:
@@ -27,3 +30,12 @@ class Freezes:
         if abs(self._ran_at - before) > FREEZE_SECONDS_MIN:
             self._count += 1
         return self._count
+
+
+def _unix_seconds() -> float:
+    """Return the Unix time without ``time.time``, which the tests of applications replace."""
+    if sys.platform == "win32":
+        seconds = time.time_ns() / 1e9
+    else:
+        seconds = time.clock_gettime(time.CLOCK_REALTIME)
+    return seconds

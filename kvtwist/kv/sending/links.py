@@ -33,7 +33,6 @@ from kvtwist.kv.sending.detour import Detour
 from kvtwist.kv.sending.freezes import Freezes
 from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.boxes import BoxLimits
-from kvtwist.wire.clock import wall_clock
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
@@ -92,7 +91,7 @@ class Links:
         self.expected_id = expected_id
         self._random = random
         self.timeouts = timeouts
-        self.freezes = Freezes(wall_clock(reactor))
+        self.freezes = Freezes(reactor)
         call_soon = reactor.loop.call_soon if isinstance(reactor, LoopReactor) else None
         self._write_batch = WriteBatch(call_soon)
         self._is_stopped = False

@@ -293,10 +293,10 @@ class RequestRunner:
         if left_seconds <= 0:
             self.failed(request, NotSent("there was no time left to send it"))
             return
-        if write_attempts is not None and not write_attempts.keeps_session(
+        if write_attempts is not None and write_attempts.leave_unusable_session(
             link.connection, now, request.end_seconds
         ):
-            self.start(request)
+            self._start_in_new_session(request)
             return
         request_id = None if write_attempts is None else write_attempts.request_id()
         if request_id is not None:
@@ -327,6 +327,11 @@ class RequestRunner:
             if request.called:
                 raise
             request.end(error)
+
+    def _start_in_new_session(self, request: Request) -> None:
+        if request.kind == RENEWALS:
+            request.write_attempts = WriteAttempts(self._renewal_sessions)
+        self.start(request)
 
     def call_once(
         self,

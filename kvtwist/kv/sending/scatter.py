@@ -96,9 +96,9 @@ class Scatter:
         """Whether the key goes into another box. An exception ends the call."""
         raise NotImplementedError
 
-    def may_send(self, indexes: list[int], route: Route) -> bool:
-        """Whether a packed box may take *route* now. Otherwise its keys are queued again."""
-        return True
+    def leave_unusable_sessions(self, indexes: list[int], route: Route) -> bool:
+        """Drop the sessions that a box may not use on *route*. Returns whether to pack it again."""
+        return False
 
     def is_apart(self, part: Part) -> bool:
         """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
@@ -219,7 +219,7 @@ class Scatter:
             if isinstance(lane, Partition):
                 connect_seconds = runner.connect_seconds(self.deadline)
                 lane = await self._leaders.reach(lane, self.is_stale, connect_seconds)
-            if not self.may_send(indexes, lane):
+            if self.leave_unusable_sessions(indexes, lane):
                 self.queue(box)
                 window.leave(weight)
                 return

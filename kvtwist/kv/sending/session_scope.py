@@ -31,7 +31,7 @@ SKIP_CHOICES: Final = 1 << 32
 
 
 class SessionScopes:
-    """Makes the scopes of one client's successive sessions in one partition.
+    """The state that one client's successive sessions in one partition share.
 
     :param random: must differ between copies of the process.
     """
@@ -66,12 +66,13 @@ class SessionScope:
         self._usable_seconds = USABLE_PART * idle_seconds
         self._used_at = now
 
-    def admit(self, connection: Connection, now: float, deadline: float) -> bool:
+    def admit(self, connection: Connection | None, now: float, deadline: float) -> bool:
         """Return whether a write may be sent for the first time, and note the use if so."""
         if connection not in self._connections or self._freezes.count() != self._freeze_count:
             self._scopes.note_interruption(now)
             return False
         end = self._used_at + self._usable_seconds
+        # No session outlives an endless deadline, so half of the longest idle time must do.
         if end < deadline and end < now + self._scopes.idle_seconds_max / 2:
             return False
         self._used_at = now

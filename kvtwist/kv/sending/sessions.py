@@ -66,7 +66,7 @@ class ClientSession:
     :ivar partition: the partition's number.
     :ivar generation: the last known version of the partition's membership.
     :ivar mark: the lowest unanswered seq.
-    :ivar is_expired: whether no more writes may begin in it.
+    :ivar is_expired: whether the partition or the client has ended its use for new writes.
 
     **Invariant:** mark <= every unanswered seq < mark + `ANSWERS_MAX`.
     """
@@ -124,7 +124,7 @@ class ClientSession:
         if self._scope is not None:
             self.mark = self._next_seq = self._next_seq + self._scope.skipped_seqs()
 
-    def admit(self, connection: Connection, now: float, deadline: float) -> bool:
+    def admit(self, connection: Connection | None, now: float, deadline: float) -> bool:
         """Return whether a write that was not carried out so far may use this session."""
         if self.is_expired or self.mark > SEQ_MAX:
             return False
@@ -273,6 +273,14 @@ class ClientSessions:
         entry.waiting.append(proceed)
         return True
 
+    def forget_unusable(
+        self, partition: int, connection: Connection | None, deadline: float
+    ) -> None:
+        """Drop the session of a partition, unless new writes over *connection* may use it."""
+        session = self.by_partition[partition].session
+        if session is not None and not session.admit(connection, self._seconds(), deadline):
+            self.forget(session)
+
     def forget(self, session: ClientSession) -> None:
         """Drop *session*, so that the next write opens another one."""
         entry = self.by_partition[session.partition]
@@ -370,16 +378,21 @@ class WriteAttempts:
         if self._session is None and self._sessions.are_used_for(command):
             self._session, self._seq = await self._sessions.reserve(partition, key, 1, deadline)
 
-    def keeps_session(self, connection: Connection | None, now: float, deadline: float) -> bool:
-        """Check the session before an attempt. After ``False``, the write must begin again."""
+    def leave_unusable_session(
+        self, connection: Connection | None, now: float, deadline: float
+    ) -> bool:
+        """Drop a session that the next attempt may not use, and return whether there was one.
+
+        The write must then begin again.
+        """
         session = self._session
         if session is None or self.is_unknown or connection is None:
-            return True
+            return False
         if session.admit(connection, now, deadline):
-            return True
+            return False
         self._sessions.forget(session)
         self.end()
-        return False
+        return True
 
     def request_id(self) -> bytes | None:
         """The ``request_id`` for the next attempt; ``None`` for a write without a session."""
