@@ -73,7 +73,9 @@ def _first_environment() -> dict[str, str]:
 
 
 COMMAND: Final = _command()
-ENVIRONMENT: Final = _first_environment()
+_FIRST_ENVIRONMENT: Final = _first_environment()
+ENVIRONMENT: Final = {**os.environ, **_FIRST_ENVIRONMENT}
+"""For children. They share what Django's settings have added, such as a temporary directory."""
 
 
 def has(*words: str) -> bool:
@@ -85,4 +87,4 @@ def leave_pid_1() -> None:
     """If this is the first process of a container, start again below an init process."""
     if os.getpid() == 1:
         os.chdir(directory or ".")
-        become_init(COMMAND, ENVIRONMENT)
+        become_init(COMMAND, _FIRST_ENVIRONMENT)

@@ -455,6 +455,22 @@ def test_subclasses_can_read_the_timeout_as_in_each_release():
     assert parse(["--job-timeout=1", "--job-timeout=q=2"]).job_timeout == ["1", "q=2"]
 
 
+def test_subclasses_can_add_to_the_timeouts():
+    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
+    options = vars(parse(["default", "--job-timeout=1m"]))
+    given, more = options["job_timeout"], ["default=2"]
+    assert (given, given, 1 + given) == (60, ["1m"], 61)
+    assert (given + more, more + given) == (["1m", *more], [*more, "1m"])
+    given.append("default=2")
+    (consumer,), _ = kvworker._plan(options, kvworker.PoolOptions())
+    assert consumer.options.timeout_seconds == 2
+
+
+def test_no_color_keeps_its_abbreviation():
+    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
+    assert (parse(["--no"]).no_color, parse([]).no_color) == (True, False)
+
+
 def test_without_the_private_attributes_of_django_and_asgiref(monkeypatch):
     monkeypatch.delattr("django.core.management.BaseCommand._called_from_command_line")
     monkeypatch.setattr(loops, "SyncToAsync", object)

@@ -11,6 +11,7 @@ from sysconfig import get_path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.blocking import Client
+from tests.certificates import Certificates
 from tests.manual import block
 from tests.processes.nodes import CHECKOUT, KVCLI, Processes
 
@@ -143,16 +144,34 @@ class StartTests(WorkerCase):
             self.assertEqual(self.printed(worker), ["ran"])
             self.assertRegex(self.output, f"cluster .*:{self.processes.ports[0]}")
 
+    def test_the_certificate_of_a_dotenv_file(self):
+        secure, files = self.enterContext(closing(Processes(nodes=1))), Certificates()
+        secure.options = (f"--cert={files.node('node-1').absolute()}",)
+        secure.found()
+        cert = files.client().absolute()
+        kv = self.enterContext(Client(secure.peers, cert=cert, timeout_seconds=60))
+        (self.home / ".env").write_text(f"KVTWIST_CERT={cert}")
+        self.write("import dotenv; dotenv.load_dotenv('.env'); plain = lambda job: print('<ran>')")
+        kv.queue("q").put("")
+        line = f"--peers={secure.peers} queue work app:plain q --until-empty --pool=process"
+        self.assertEqual(self.printed(self.start(*KVCLI, *line.split())), ["ran"])
+
     def test_children_and_pid_1_get_the_original_environment(self):
         self.write("plain = lambda job: print('<ran>')")
-        startup = "import os; os.environ.pop('SECRET'); assert not os.getenv('SEEN');"
-        program = f"{startup} os.environ['SEEN'] = '1'; {KVCLI[-1]}"
+        program = f"import os; os.environ.pop('SECRET'); {KVCLI[-1]}"
         command = ("env", "SECRET=1", sys.executable, "-c", program)
         self.assertEqual(self.drain("app:plain --pool=process", [""], command), ["ran"])
         unshare = ("env", "unshare", "-Urpf", "--mount-proc", "--kill-child")
         if subprocess.run((*unshare, "true"), capture_output=True, check=False).returncode:
             raise SkipTest("this system gives users no PID namespaces")
-        self.assertEqual(self.drain("app:plain", [""], (*unshare, *command)), ["ran"])
+        once = f"import os; assert not os.getenv('SEEN'); os.environ['SEEN'] = '1'; {program}"
+        self.assertEqual(self.drain("app:plain", [""], (*unshare, *command[:-1], once)), ["ran"])
+
+    def test_children_inherit_the_variables_that_were_added_before_the_command(self):
+        self.write("plain = lambda job: print(f'<{os.environ[\"FIRST\"] == str(os.getpid())}>')")
+        program = f"import os; os.environ.setdefault('FIRST', str(os.getpid())); {KVCLI[-1]}"
+        command = (sys.executable, "-c", program)
+        self.assertEqual(self.drain("app:plain --pool=process", [""], command), ["False"])
 
     def test_children_stay_with_their_release_when_a_symlink_moves(self):
         for name in ("old", "new"):

@@ -16,14 +16,10 @@ from click.core import ParameterSource
 
 from kvtwist import aio, blocking
 from kvtwist.cli.group import Invocation
+from kvtwist.cli.queues import default_peers
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.client import Client
-from kvtwist.client.client import (
-    CERT_VARIABLE,
-    CLUSTER_ID_VARIABLE,
-    DEFAULT_PEERS_VARIABLE,
-    PEERS_VARIABLE,
-)
+from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
@@ -48,9 +44,9 @@ class Application:
         self._has_peers_flag = source is ParameterSource.COMMANDLINE
         options = invocation.client_options()
         blocking.Client(**options)  # reports bad options before the application does
-        if source is ParameterSource.DEFAULT:  # `load_dotenv` would not replace the variable
-            os.environ.pop(PEERS_VARIABLE, None)  # it may be empty
-            os.environ[DEFAULT_PEERS_VARIABLE], options["peers"] = options["peers"], None
+        if source is ParameterSource.DEFAULT:
+            default_peers.offer(options["peers"])
+            options["peers"] = None
         _export(options)
         found = load(target)
         known = self._by_name(found) if isinstance(found, Mapping) else dict.fromkeys(names, found)
@@ -69,7 +65,7 @@ class Application:
 
     def choose_cluster(self) -> None:
         """Make the client of the named queues. Call this after all imports, and before `queue`."""
-        _export_default_peers()
+        default_peers.export()
         if not self._has_peers_flag:
             self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
         options = self._invocation.client_options()
@@ -130,11 +126,12 @@ def load(target: str) -> object:
     if (directory := os.path.realpath(".")) not in sys.path[:1]:
         sys.path.insert(0, directory)
     try:
-        __import__(module)  # unlike `import_module`, it keeps importlib out of the traceback
+        with default_peers.instead_of_key_error():
+            __import__(module)  # unlike `import_module`, it keeps importlib out of the traceback
     except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-        if PEERS_VARIABLE in str(error) and _export_default_peers():
+        if default_peers.may_cure(error) and default_peers.export():
             return load(target)  # the module sets no cluster, and reads the variable itself
         traceback.print_exc()
         raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
@@ -150,15 +147,6 @@ def _export(options: Mapping[str, Any]) -> None:
     for option, variable in variables.items():
         if options[option] is not None:
             os.environ[variable] = options[option]
-
-
-def _export_default_peers() -> bool:
-    """Set the variable of the peers unless somebody has done so. Returns whether it was missing."""
-    default = os.environ.pop(DEFAULT_PEERS_VARIABLE, None)
-    if default is None or os.environ.get(PEERS_VARIABLE):
-        return False
-    os.environ[PEERS_VARIABLE] = default
-    return True
 
 
 def _checked_handler(queue: str, handle: Any) -> Handler:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from argparse import SUPPRESS, Action, ArgumentError, ArgumentParser, Namespace
-from contextlib import suppress
+from argparse import Action, ArgumentError, ArgumentParser, Namespace
 from typing import Any
 
 from kvtwist.core.units import parse_duration
 
 
 class _Seconds(float):
-    """A number, as in release 0.6.0, that can also be read as the list of texts of 0.7.0."""
+    """A number, as in release 0.6.0, that can also be used as the list of texts of 0.7.0."""
 
     texts: list[str]
 
@@ -19,6 +18,37 @@ class _Seconds(float):
 
     def __len__(self) -> int:
         return len(self.texts)
+
+    def __setitem__(self, index: int, text: str) -> None:
+        self.texts[index] = text
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(list, name):
+            raise AttributeError(name)
+        return getattr(self.texts, name)
+
+    def __add__(self, other: Any) -> Any:
+        return self._like(other) + other
+
+    def __radd__(self, other: Any) -> Any:
+        return other + self._like(other)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._like(other) == other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return super().__hash__()
+
+    def _like(self, other: object) -> Any:
+        return self.texts if isinstance(other, list) else float(self)
+
+
+def unwrapped(given: Any) -> Any:
+    """Return the option as a plain list or number, with what a subclass has added to it."""
+    return given.texts if isinstance(given, _Seconds) else given
 
 
 class JobTimeout(Action):
@@ -31,14 +61,7 @@ class JobTimeout(Action):
             seconds = _Seconds(parse_duration(text.rpartition("=")[2]))
         except ValueError:
             raise ArgumentError(self, f"invalid duration value: {text!r}") from None
-        before = namespace.job_timeout
-        earlier = before if isinstance(before, list) else getattr(before, "texts", [])
+        before = unwrapped(namespace.job_timeout)
+        earlier = before if isinstance(before, list) else []
         texts = seconds.texts = [*earlier, text]
         namespace.job_timeout = texts if any("=" in each for each in texts) else seconds
-
-
-def add_abbreviations(parser: ArgumentParser) -> None:
-    """Accept the abbreviations that the other options beginning with ``--job`` make ambiguous."""
-    for flag in ("--j", "--jo", "--job", "--job-"):
-        with suppress(ArgumentError):  # a subclass has its own option of that name
-            parser.add_argument(flag, dest="job_timeout", action=JobTimeout, help=SUPPRESS)

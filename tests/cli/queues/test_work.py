@@ -104,9 +104,23 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(self.peers_after(source, "--peers=:3"), [3, 2])
 
     def test_an_import_that_sets_no_cluster_gets_the_default(self):
-        once = "assert 'SEEN' not in os.environ; os.environ['SEEN'] = ''; kv = Client()"
-        for source in (once, "kv = Client(os.environ['KVTWIST_PEERS'])"):
-            self.assertEqual(self.peers_after(source), [8001, 8001])
+        for peers in ("", "os.getenv('KVTWIST_PEERS')", "os.environ['KVTWIST_PEERS']"):
+            source = f"del os.environ['ONCE']; kv = Client({peers})"
+            self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
+
+    def test_an_import_that_fails_without_the_variable_gets_the_default(self):
+        for peers in (
+            "os.getenv('KVTWIST_PEERS').split(',')",
+            "{k.lower(): v for k, v in os.environ.items()}['kvtwist_peers']",
+        ):
+            self.assertEqual(self.peers_after(f"kv = Client({peers})"), [8001, 8001])
+
+    def test_an_import_can_tell_that_the_user_has_named_no_cluster(self):
+        kind = type(os.environ)
+        for given in ("os.getenv(name)", "name in os.environ", "os.environ.pop(name, None)"):
+            source = f"name = 'KVTWIST_PEERS'; os.environ[name] = ({given}) or ':2'; kv = Client()"
+            self.assertEqual(self.peers_after(source), [2, 2])
+        self.assertIs(type(os.environ), kind)
 
     def test_a_schedule_without_overlap(self):
         self.app.times = [("q", "a", 60, ""), ("q", "b", "@daily UTC", "", {"overlap": False})]

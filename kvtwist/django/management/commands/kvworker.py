@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentParser
+from argparse import SUPPRESS, ArgumentError, ArgumentParser
+from contextlib import suppress
 from pkgutil import resolve_name
 from typing import Any
 
@@ -11,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
 from kvtwist.core.units import parse_duration
-from kvtwist.django.management.job_timeout import JobTimeout, add_abbreviations
+from kvtwist.django.management.job_timeout import JobTimeout, unwrapped
 from kvtwist.django.tasks import KvtwistBackend
 from kvtwist.django.tasks.framework import require_tasks, tasks
 from kvtwist.django.tasks.options import scheduled_tasks
@@ -40,7 +41,8 @@ class Command(BaseCommand):  # type: ignore[misc]
 
     def create_parser(self, *args: Any, **kwargs: Any) -> ArgumentParser:
         parser: ArgumentParser = super().create_parser(*args, **kwargs)
-        add_abbreviations(parser)
+        _abbreviate(parser, "--job-", dest="job_timeout", action=JobTimeout)
+        _abbreviate(parser, "--no-", dest="no_color", action="store_true")
         return parser
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -138,6 +140,13 @@ def duration(text: str) -> float:
     return parse_duration(text)
 
 
+def _abbreviate(parser: ArgumentParser, flag: str, **option: Any) -> None:
+    """Accept *flag* and its prefixes for an option, although newer options begin with it too."""
+    for end in range(len("--x"), len(flag) + 1):
+        with suppress(ArgumentError):  # a subclass has its own option of that name
+            parser.add_argument(flag[:end], help=SUPPRESS, **option)
+
+
 def _scope(target: str | None) -> object:
     try:
         return None if target is None else resolve_name(target)
@@ -155,7 +164,7 @@ def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], l
     queues = {name: TaskQueue(backend, name, backend._options) for name in names}
     given = options["concurrency"]  # call_command passes a number on as it is
     slots = parse_concurrency(given if isinstance(given, list) else [str(given)], names)
-    given = options["job_timeout"]
+    given = unwrapped(options["job_timeout"])
     limits = (
         parse_timeouts(given, names) if isinstance(given, list) else dict.fromkeys(names, given)
     )

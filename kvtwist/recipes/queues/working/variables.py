@@ -11,12 +11,16 @@ import decimal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
 from operator import attrgetter
 from typing import Final
+from weakref import WeakValueDictionary
 
 from kvtwist.kv.log import write_record
+
+IMPORT_WAIT_SECONDS: Final = 10.0
+"""How long the import of a task waits for that of another module, which may hang."""
 
 _ASGIREF: Final = "asgiref.local"
 """The name of all variables of Django, most of which it fills again on each thread."""
@@ -24,7 +28,8 @@ _DJANGO_GETTERS: Final = {
     "Django's active language": ("django.utils.translation", "get_language"),
     "Django's active time zone": ("django.utils.timezone", "get_current_timezone_name"),
 }
-_settings_of: Final = attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+_SETTINGS: Final = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+_settings_of: Final = attrgetter(*_SETTINGS)
 _TRAPS: Final = [decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow]
 _UNTOUCHED: Final = decimal.Context(28, decimal.ROUND_HALF_EVEN, -999999, 999999, 1, 0, [], _TRAPS)
 
@@ -52,6 +57,8 @@ class ThreadVariables:
         self._names = {*_names_of_variables()}
         self._in_use = threading.Lock()  # even one slot goes on beside a job that has timed out
         self._importing = threading.Lock()
+        self._storing = threading.Lock()
+        self._module_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
         self._loaded: set[str] = set()
         self._kept = threading.local()
         self._warned: dict[str, object] = {}
@@ -81,14 +88,48 @@ class ThreadVariables:
 
     def load(self, name: str, importer: Callable[[str], object]) -> None:
         """Import *name* before a job that needs it, so that later jobs get what the import sets."""
-        if self._keeps or name in self._loaded:
+        module = name.rpartition(".")[0]
+        if self._keeps or module in self._loaded:
             return
-        with self._importing:  # or a second job could begin before the first has stored the result
-            context = self._new_context(True)
-            with suppress(Exception):  # the job imports it again, and records the error
-                context.run(importer, name)
-                self._loaded.add(name)
-            self._imported, self._names = context, context.run(lambda: {*_names_of_variables()})
+        with self._storing:
+            lock = self._module_locks.setdefault(module, threading.Lock())
+        with lock:  # or a second job could begin before the first has stored the result
+            if module in self._loaded:
+                return
+            # If the import fails, the job repeats it, and records the error.
+            with self._after_other_imports(), suppress(Exception):
+                before, context = self._imported, self._new_context(True)
+                try:
+                    context.run(importer, name)
+                finally:
+                    self._store(before, context)
+                self._loaded.add(module)
+
+    @contextmanager
+    def _after_other_imports(self) -> Iterator[None]:
+        """Wait for the running import, which may set variables in a module that both need."""
+        if not (is_alone := self._importing.acquire(timeout=IMPORT_WAIT_SECONDS)):
+            self._warn_once(
+                f"the import of a task takes more than {IMPORT_WAIT_SECONDS:g} s. Until it ends, "
+                "other tasks run without the decimal context and the variables that it sets"
+            )
+        try:
+            yield
+        finally:
+            if is_alone:
+                self._importing.release()
+
+    def _store(self, before: Context, after: Context) -> None:
+        """Keep what one import has set, and what others have set since it began."""
+        with self._storing:
+            old, new = _decimal_of(before), _decimal_of(self._imported)
+            for name in _SETTINGS:
+                if getattr(new, name) != getattr(old, name):
+                    setattr(after.run(decimal.getcontext), name, getattr(new, name))
+            for variable, value in self._imported.items():
+                if value is not before.get(variable) and not isinstance(value, decimal.Context):
+                    after.run(variable.set, value)
+            self._imported, self._names = after, after.run(lambda: {*_names_of_variables()})
 
     def _new_context(self, has_all: bool) -> Context:
         context = Context()
@@ -107,10 +148,8 @@ class ThreadVariables:
         return context
 
     def _watch_imports(self, call: Callable[[], object]) -> object:
-        """An import within a handler runs only once, so rule 3 would silently undo its settings."""
-        modules, imported = len(sys.modules), copy_context()
-        before = next((each for each in imported.values() if type(each) is decimal.Context), None)
-        before = (before or decimal.DefaultContext).copy()
+        """Warn if an import within the handler sets ``decimal``, which later jobs would miss."""
+        modules, before = len(sys.modules), _decimal_of(copy_context()).copy()
         try:
             return call()
         finally:
@@ -124,6 +163,10 @@ class ThreadVariables:
     def _warn_once(self, text: str) -> None:
         if self._warned.setdefault(text, mark := object()) is mark:
             write_record(text, None)
+
+
+def _decimal_of(context: Context) -> decimal.Context:
+    return context.copy().run(decimal.getcontext)
 
 
 def _names_of_variables() -> Iterator[str]:
