@@ -89,7 +89,7 @@ class RedisConnection(LineOnlyReceiver):
         self.transport.write("".join(lines).encode())
         return self._waiting
 
-    def lineReceived(self, line: bytes) -> None:  # noqa: N802
+    def lineReceived(self, line: bytes) -> None:
         self._lines_left -= 1
         if line.startswith((b"-", b"*-")):
             self._error = self._error or line.split()[0].decode().lstrip("-")

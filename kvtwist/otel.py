@@ -16,7 +16,7 @@ from kvtwist.api.records import CallReport
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
 from kvtwist.recipes.queues.model.failures import type_name
 from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, TraceContext
+from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, QueueNameFailed, TraceContext
 
 try:
     from opentelemetry import context, metrics, trace
@@ -185,7 +185,10 @@ class Telemetry(JobTracer):
         details: dict[str, Any],
         **options: Any,
     ) -> JobSpan:
-        name, start_ns = self._exported_name(queue), time_ns()
+        try:
+            name, start_ns = self._exported_name(queue), time_ns()
+        except Exception as error:
+            raise QueueNameFailed from error
         attributes = {
             "messaging.system": "kvtwist",
             "messaging.operation.name": operation,

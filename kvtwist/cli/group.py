@@ -216,7 +216,7 @@ class Invocation:
         self.peers = peers
         self.timeout_seconds = timeout_seconds
         self.printer = printer
-        self._cert = cert
+        self.cert = cert
         self._insecure = insecure
         self._cluster_id = cluster_id
 
@@ -234,7 +234,7 @@ class Invocation:
         return {
             "peers": self.peers,
             "timeout_seconds": self.timeout_seconds,
-            "cert": self._cert,
+            "cert": self.cert,
             "insecure": self._insecure,
             "cluster_id": self._cluster_id,
         }

@@ -73,10 +73,16 @@ TIMEOUT_SECONDS = 5.0
 
 CERT_VARIABLE = "KVTWIST_CERT"
 
+NO_CERT: str = type("NoCert", (str,), {})()
+"""An empty path that, unlike ``""``, does not fall back to ``KVTWIST_CERT``."""
+
 PEERS_VARIABLE = "KVTWIST_PEERS"
 
 DEFAULT_PEERS_VARIABLE = "_KVWORKER_DEFAULT_PEERS"
 """The default of ``kvcli queue work``, while the application's import may still set the peers."""
+
+used_default_peers: set[str] = set()
+"""Contains that default once the application has got it."""
 
 CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
 
@@ -826,7 +832,7 @@ def _tls(cert: str | PathLike[str] | None, insecure: bool) -> Tls | None:
         return None
     if not isinstance(cert, str | PathLike | None):
         raise TypeError(f"cert is the path of a file, not {type(cert).__name__}")
-    path = cert or os.environ.get(CERT_VARIABLE)
+    path = None if cert is NO_CERT else cert or os.environ.get(CERT_VARIABLE)
     return Tls(Path(path)) if path else None
 
 
@@ -858,7 +864,9 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
     :raises ConfigurationError: when there are none, or one cannot be read.
     """
     if peers is None:
-        peers = os.environ.get(PEERS_VARIABLE, os.environ.get(DEFAULT_PEERS_VARIABLE))
+        peers = os.environ.get(PEERS_VARIABLE)
+    if peers is None and (peers := os.environ.get(DEFAULT_PEERS_VARIABLE)):
+        used_default_peers.add(peers)
     if peers is None:
         raise ConfigurationError(
             f'name some nodes: Client(":8001,:8002"), or the variable {PEERS_VARIABLE}'

@@ -113,3 +113,4 @@ class NameTests(TelemetryCase):
         with self.assertLogs("kvtwist") as logs, kv:
             kv.queue("q").put("")
         self.assertIn("queue_name must return a str", logs.output[0])
+        self.assertEqual(logs.records[0].getMessage(), "queue_name has failed")

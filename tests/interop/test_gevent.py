@@ -107,3 +107,7 @@ class RealThreadTests(PatchAllTests):
         self.assertIn("call gevent.monkey.patch_all()", self.work("plain", "process", status=2))
         self.patching = f"{PatchAllTests.patching}\n{self.patching}"
         self.check_worker("plain", "process")
+
+
+class RealThreadsWithPatchedSelectTests(RealThreadTests):
+    patching = "from gevent import monkey; monkey.patch_all(thread=False)"

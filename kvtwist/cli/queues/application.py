@@ -19,9 +19,10 @@ from kvtwist.cli.group import Invocation
 from kvtwist.cli.queues import default_peers
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.client import Client
-from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE
+from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, NO_CERT, PEERS_VARIABLE
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
+from kvtwist.kv.log import write_record
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0
@@ -41,13 +42,18 @@ class Application:
         self._objects: dict[str, AnyQueue] = {}
         self._named: set[str] = set()
         source = click.get_current_context().find_root().get_parameter_source("peers")
-        self._has_peers_flag = source is ParameterSource.COMMANDLINE
         options = invocation.client_options()
         blocking.Client(**options)  # reports bad options before the application does
-        if source is ParameterSource.DEFAULT:
+        self._has_default_peers = source is ParameterSource.DEFAULT
+        if self._has_default_peers:
             default_peers.offer(options["peers"])
-            options["peers"] = None
-        _export(options)
+        flags = {
+            PEERS_VARIABLE: options["peers"] if source is ParameterSource.COMMANDLINE else None,
+            CERT_VARIABLE: options["cert"],
+            CLUSTER_ID_VARIABLE: options["cluster_id"],
+        }
+        self._flags = {variable: value for variable, value in flags.items() if value is not None}
+        os.environ.update(self._flags)  # for the application's own clients
         found = load(target)
         known = self._by_name(found) if isinstance(found, Mapping) else dict.fromkeys(names, found)
         if not known:
@@ -66,10 +72,24 @@ class Application:
     def choose_cluster(self) -> None:
         """Make the client of the named queues. Call this after all imports, and before `queue`."""
         default_peers.export()
-        if not self._has_peers_flag:
+        if PEERS_VARIABLE not in self._flags:
             self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
+        if self._has_default_peers:
+            default_peers.check_same_cluster(self._invocation.peers)
+        if self._invocation.cert == "":
+            self._invocation.cert = NO_CERT
         options = self._invocation.client_options()
         self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
+
+    def warn_of_overwritten_flags(self) -> None:
+        """Log each variable that the imports have changed after a flag had set it."""
+        for variable, value in self._flags.items():
+            if os.environ.get(variable, "") != value:
+                write_record(
+                    f"the application has overwritten {variable}, so its own clients and queue "
+                    "objects may ignore the value on the command line",
+                    None,
+                )
 
     def queue(self, given: str | AnyQueue) -> AnyQueue:
         """Return the application's own object for a name, or else a queue with the defaults."""
@@ -139,14 +159,6 @@ def load(target: str) -> object:
         return attrgetter(name)(sys.modules[module])
     except AttributeError:
         raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
-
-
-def _export(options: Mapping[str, Any]) -> None:
-    """Make the options the defaults of the application's own clients."""
-    variables = {"peers": PEERS_VARIABLE, "cert": CERT_VARIABLE, "cluster_id": CLUSTER_ID_VARIABLE}
-    for option, variable in variables.items():
-        if options[option] is not None:
-            os.environ[variable] = options[option]
 
 
 def _checked_handler(queue: str, handle: Any) -> Handler:

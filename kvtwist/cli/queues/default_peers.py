@@ -11,12 +11,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from kvtwist.client.client import DEFAULT_PEERS_VARIABLE, PEERS_VARIABLE
+from kvtwist.client.client import (
+    DEFAULT_PEERS_VARIABLE,
+    PEERS_VARIABLE,
+    peer_addresses,
+    used_default_peers,
+)
 
 
 def offer(peers: str) -> None:
     """Make *peers* the default of ``Client()``, until `export` is called."""
     os.environ.pop(PEERS_VARIABLE, None)  # it may be empty
+    used_default_peers.clear()
     os.environ[DEFAULT_PEERS_VARIABLE] = peers
 
 
@@ -26,7 +32,21 @@ def export() -> bool:
     if default is None or os.environ.get(PEERS_VARIABLE):
         return False
     os.environ[PEERS_VARIABLE] = default
+    used_default_peers.add(default)
     return True
+
+
+def check_same_cluster(peers: str) -> None:
+    """Raise `ValueError` if the application has got the default, and *peers* lack that node."""
+    if not used_default_peers:
+        return
+    (default,) = peer_addresses(used_default_peers.pop())
+    hosts = {each.host for each in peer_addresses(peers) if each.port == default.port}
+    if not hosts & {default.host, "localhost"}:
+        raise ValueError(
+            f"the application has used the default cluster {default}, and then set "
+            f"{PEERS_VARIABLE} to {peers}: load the settings first, or pass --peers"
+        )
 
 
 def may_cure(error: BaseException) -> bool:
@@ -45,8 +65,10 @@ def instead_of_key_error() -> Iterator[None]:
 
     class Environ(original):  # type: ignore[misc]
         def __getitem__(self, key: str) -> Any:
-            is_missing = key == PEERS_VARIABLE and key not in self
-            return default if is_missing else super().__getitem__(key)
+            if default and key == PEERS_VARIABLE and key not in self:
+                used_default_peers.add(default)
+                return default
+            return super().__getitem__(key)
 
         # The inherited forms of these methods would find the default through `__getitem__`.
         def __contains__(self, key: object) -> bool:

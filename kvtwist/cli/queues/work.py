@@ -171,6 +171,8 @@ def work(
             if not command_line.CHILD:
                 application.check_prefixes()
         process.configure_logging()
+        if not command_line.CHILD:
+            application.warn_of_overwritten_flags()
         process.warn_of_commas(names)
         process.serve(consumers, repeated)
     except KvtwistError as error:

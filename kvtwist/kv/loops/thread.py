@@ -165,7 +165,7 @@ class LoopThread:
         """
         thread = self
 
-        class Selector(selectors.DefaultSelector):
+        class Selector(_selector_class()):  # type: ignore[misc]
             """Made only now, because gevent replaces its base class."""
 
             def select(self, timeout: float | None = None) -> Any:
@@ -177,3 +177,13 @@ class LoopThread:
                 return events
 
         return Selector()
+
+
+def _selector_class() -> Any:
+    """Avoid gevent's selector on a real thread: it works only on the thread that has made it."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey and monkey.is_module_patched("select") and not monkey.is_module_patched("threading"):
+        original = monkey.get_original("selectors", "DefaultSelector")
+        # The other classes need parts of `select` that gevent removes, or binds to a thread.
+        return original if original.__name__ == "EpollSelector" else selectors.SelectSelector
+    return selectors.DefaultSelector

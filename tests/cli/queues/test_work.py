@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist import aio, blocking
 from kvtwist.cli.program import cli
 from kvtwist.cli.queues.application import Application
+from kvtwist.client import Client
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
 from kvtwist.workers import command_line, process
 from tests.manual import block
@@ -80,14 +81,19 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual((consumer.queue, schedule.queue, consumer.policy), (queue, queue, {}))
         self.assertEqual(schedule.series.value, b'"text"')
 
-    def peers_after(self, source, options="", **variables):
-        """Return the worker's cluster, and that of the application's ``kv``."""
+    def write_shop(self, source):
         directory = self.enterContext(TemporaryDirectory())
         Path(directory, "shop.py").write_text(
             f"import os\nfrom kvtwist.blocking import Client\nhandle = print\n{source}"
         )
         sys.path.insert(0, directory)
         os.environ.pop("KVTWIST_PEERS", None)
+        sys.modules.pop("shop", None)
+        self.addCleanup(sys.modules.pop, "shop", None)
+
+    def peers_after(self, source, options="", **variables):
+        """Return the worker's cluster, and that of the application's ``kv``."""
+        self.write_shop(source)
         os.environ.update(variables)
         spy = {"autospec": True, "side_effect": blocking.Client.with_prefix}
         with mock.patch.object(blocking.Client, "with_prefix", **spy) as views:
@@ -121,6 +127,34 @@ class ArgumentTests(SynchronousTestCase):
             source = f"name = 'KVTWIST_PEERS'; os.environ[name] = ({given}) or ':2'; kv = Client()"
             self.assertEqual(self.peers_after(source), [2, 2])
         self.assertIs(type(os.environ), kind)
+
+    def test_an_import_cannot_take_the_default_and_then_set_another_cluster(self):
+        for peers in ("", "os.environ['KVTWIST_PEERS']", "os.getenv('KVTWIST_PEERS').split()"):
+            source = f"kv = Client({peers}); os.environ['KVTWIST_PEERS'] = "
+            self.write_shop(source + "':2'")
+            self.assert_refused("shop:handle q", "load the settings first, or pass --peers")
+            for same in ("':2,:8001'", "':2,localhost:8001'"):
+                self.assertEqual(self.peers_after(source + same), [2, 8001])
+
+    def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
+        for flag in ("peers=:3", "cert=", "cluster-id="):
+            variable = "KVTWIST_" + flag.partition("=")[0].upper().replace("-", "_")
+            self.write_shop(f"os.environ.setdefault('{variable}', ':2')")
+            with self.assertNoLogs("kvtwist"):
+                self.plan(f"shop:handle q --{flag}")
+            self.write_shop(f"os.environ['{variable}'] = ':2'")
+            with self.assertLogs("kvtwist") as logs:
+                self.plan(f"shop:handle q --{flag}")
+            self.assertIn(variable, logs.output[0])
+            del os.environ[variable]
+
+    def test_an_empty_cert_wins_for_named_queues(self):
+        self.write_shop("os.environ['KVTWIST_CERT'] = 'missing.pem'")
+        with mock.patch.object(blocking, "Client", wraps=blocking.Client) as made:
+            self.plan("shop:handle q --cert=")
+        reactor = mock.Mock(seconds=lambda: 0.0)
+        Client(reactor, **made.call_args.kwargs)  # it would fail to read the file
+        self.assertEqual(os.environ["KVTWIST_CERT"], "missing.pem")
 
     def test_a_schedule_without_overlap(self):
         self.app.times = [("q", "a", 60, ""), ("q", "b", "@daily UTC", "", {"overlap": False})]

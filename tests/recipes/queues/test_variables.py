@@ -1,8 +1,9 @@
-"""The context variables that jobs get from modules which are imported while the worker runs."""
+"""The context variables that jobs get from imports."""
 
 import decimal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -35,3 +36,21 @@ class ImportTests(SynchronousTestCase):
         self.assertIn("the import of a task takes more", warnings[0])
         context = variables.run(decimal.getcontext)
         self.assertEqual((context.prec, context.rounding), (9, decimal.ROUND_UP))
+
+    def test_a_kept_context_gets_the_variables_once_the_hanging_job_has_ended(self):
+        imported, own = ContextVar("imported", default=0), ContextVar("own", default=0)
+        for each in (imported, own):
+            self.addCleanup(each.reset, each.set(1))
+        variables = module.ThreadVariables(is_serial=True, keeps=True)
+
+        def job():
+            own.set(own.get() + 10)
+            return imported.get(), own.get()
+
+        def on_replacement():
+            return thread.submit(variables.run, job).result(10)
+
+        with ThreadPoolExecutor(1) as thread, self.assertLogs("kvtwist") as logs:
+            self.assertEqual(variables.run(on_replacement), (0, 10))
+            self.assertEqual(on_replacement(), (1, 20))
+        self.assertIn("unless a job scope sets them", logs.output[0])

@@ -50,10 +50,16 @@ class JobTracer:
         raise NotImplementedError
 
 
+class QueueNameFailed(Exception):
+    """The program's ``queue_name`` function has raised the cause of this error."""
+
+
 def begin_span(log: Log, begin: Callable[..., JobSpan], *arguments: object) -> JobSpan | None:
     """Call a method of a `JobTracer`. The error of a sampler or a processor must fail no job."""
     try:
         return begin(*arguments)
+    except QueueNameFailed as error:
+        log.callback_failed("queue_name", error.__cause__ or error)
     except Exception as error:
         log.callback_failed("on_call", error)
-        return None
+    return None

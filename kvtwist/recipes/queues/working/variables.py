@@ -70,13 +70,18 @@ class ThreadVariables:
             if not has_all and self._names:
                 self._warn_once(
                     "jobs that run beside others on threads do not get these context variables: "
-                    f"{', '.join(sorted(self._names))}. Set them in a job scope, or use "
-                    "--pool process"
+                    f"{', '.join(sorted(self._names))}. They stay unset unless a job scope sets "
+                    "them, or you use --pool process"
                 )
             if not self._keeps:
                 return self._new_context(has_all).run(self._watch_imports, call)
             if not hasattr(self._kept, "context"):
-                self._kept.context = self._new_context(has_all)
+                self._kept.context, self._kept.has_all = self._new_context(has_all), has_all
+            elif has_all and not self._kept.has_all:  # this thread began beside a hanging job
+                self._kept.has_all = True
+                for variable, value in self._new_context(True).items():
+                    if variable not in self._kept.context:
+                        self._kept.context.run(variable.set, value)
             return self._kept.context.run(call)
         finally:
             if has_all:
