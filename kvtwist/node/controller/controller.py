@@ -20,7 +20,7 @@ from kvtwist.core.controller import layout
 from kvtwist.core.controller.blockers import Blockers, too_slow
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.controller.seen import Seen
-from kvtwist.core.swim import Message, State
+from kvtwist.core.swim import Message
 from kvtwist.errors import KvtwistError
 from kvtwist.node.controller.gossip import MapGossip, Report
 from kvtwist.node.controller.map_follower import MapFollower
@@ -202,7 +202,7 @@ class Controller:
             stopped={pair for each in reports.values() for pair in each.stopped},
             alive_seconds=alive,
             silent_seconds=silent,
-            dead={name for name, view in liveness.views().items() if view.state is State.DEAD},
+            dead=liveness.dead(),
             voters=voters,
             full_seconds=full,
             supports=self._versions.supports(),

@@ -16,12 +16,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.swim import Liveness, Message, State, Swim
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.ticks import TICK_SECONDS
+
+PAUSE_TICKS_MIN: Final = 10
+"""A node that has missed so many ticks may have missed a member's return."""
+RESUME_TICKS: Final = 20
+"""It gets this long to read what has arrived meanwhile."""
 
 
 @dataclass(slots=True, eq=False)
@@ -81,6 +86,7 @@ class NodeLiveness:
         self._events = events
         self._seconds = seconds
         self._tick_seconds = seconds()
+        self._informed_tick = 0
         self._swim = Swim(identity, start_count, random)
         self._members: dict[str, _Member] = {}
         self._names: dict[str, str] = {}
@@ -116,6 +122,8 @@ class NodeLiveness:
         """50 milliseconds have passed, or more if this node was frozen or busy."""
         before, self._tick_seconds = self._tick_seconds, self._seconds()
         missed = round((self._tick_seconds - before) / TICK_SECONDS) - 1
+        if missed >= PAUSE_TICKS_MIN:
+            self._informed_tick = self._swim.now_tick + RESUME_TICKS
         for identity in self._swim.tick(max(0, missed)):
             self._report_silent(self._names[identity])
         self._send_messages()
@@ -226,6 +234,13 @@ class NodeLiveness:
     def views(self) -> dict[str, MemberView]:
         """The `view` of each other member, by name."""
         return {name: self.view(name) for name in self._members}
+
+    def dead(self) -> set[str]:
+        """The dead members; none just after a pause of this node, whose view is then old (R19)."""
+        is_paused = self._seconds() - self._tick_seconds > PAUSE_TICKS_MIN * TICK_SECONDS
+        if is_paused or self._swim.now_tick < self._informed_tick:
+            return set()
+        return {name for name, view in self.views().items() if view.state is State.DEAD}
 
     def suspects(self) -> list[str]:
         """The members that are suspect or dead. Clients ask other members first."""

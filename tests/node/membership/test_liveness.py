@@ -63,6 +63,20 @@ class ThreeMembersTests(LivenessCase):
         self.cluster.run(3.0)
         self.assert_all_alive()
 
+    def test_a_controller_trusts_no_verdict_from_before_its_pause(self):
+        self.cluster.crash(3)
+        self.assert_dies(3)
+        liveness, host = liveness_of(self.cluster, 1), self.cluster.network.host(ip_of(1))
+        self.assertEqual(liveness.dead(), {"node-3"})
+        host.freeze()
+        self.cluster.run(2.0)
+        self.assertEqual(liveness.dead(), set())
+        host.thaw()
+        self.cluster.run(0.5)
+        self.assertEqual(liveness.dead(), set())
+        self.cluster.run(1.0)
+        self.assertEqual(liveness.dead(), {"node-3"})
+
     def test_events(self) -> None:
         """Each node reports once that a member is silent, suspect and dead, and that it is not dead
         any more. A node in order reports nothing."""
