@@ -263,7 +263,10 @@ class Simulation(Scenario):
 
     def _hear(self, event: Any) -> None:
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
-            self.note("error", "the log", eventAsText(event, includeTimestamp=False))
+            text = eventAsText(event, includeTimestamp=False)
+            # Crashes can use up a job's attempts. The invariants of jobs judge whether they have.
+            if "log_failure" in event or "becomes a dead letter: the claim has expired" not in text:
+                self.note("error", "the log", text)
 
     def _plant(self, patch: Patch) -> None:
         """Seeded names, a wall clock for each program, notes of its claims, and a quiet log."""
