@@ -198,6 +198,7 @@ class FaultTests(ClusterCase):
         found = set()
         for seconds in (0.0, 0.002):
             value = f"after {seconds}"
+            self.cluster.run(self.client.put(KEY, ""))  # opens a session after the reconnection
             writing = self.client.put(KEY, value)
             self.cluster.advance(seconds)
             self.cluster.cut("client")
