@@ -195,17 +195,18 @@ class FaultTests(ClusterCase):
     def test_lost_answer(self) -> None:
         """The program loses its network after it has sent a write. The outcome depends on the
         moment, and the program cannot know it."""
-        found = set()
+        found = []
+        observer = Client(self.cluster.reactor.network.boot("127.0.2.1"), self.cluster.addresses)
         for seconds in (0.0, 0.002):
             value = f"after {seconds}"
-            self.cluster.run(self.client.put(KEY, ""))  # opens a session after the reconnection
             writing = self.client.put(KEY, value)
             self.cluster.advance(seconds)
             self.cluster.cut("client")
             self.assertRaises(OutcomeUnknown, self.cluster.run, writing)
+            found.append(self.cluster.run(observer.get(KEY)).value == value.encode())
             self.cluster.mend()
-            found.add(self.get() == value.encode())
-        self.assertEqual(found, {True, False})
+            self.put("")  # opens a session after the reconnection
+        self.assertEqual(found, [False, True])
 
     def test_no_majority(self) -> None:
         """Without a majority there is no leader."""

@@ -264,8 +264,8 @@ class Simulation(Scenario):
     def _hear(self, event: Any) -> None:
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
             text = eventAsText(event, includeTimestamp=False)
-            # Crashes can use up a job's attempts. The invariants of jobs judge whether they have.
-            if "log_failure" in event or "becomes a dead letter: the claim has expired" not in text:
+            # Faults can use up the attempts of a job. `only_own_faults_bury` judges that.
+            if "log_failure" in event or "becomes a dead letter" not in text:
                 self.note("error", "the log", text)
 
     def _plant(self, patch: Patch) -> None:
