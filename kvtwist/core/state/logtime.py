@@ -20,10 +20,9 @@ class LogClock:
 
     **Invariant:** stamps never go back, even if the clock does.
 
-    **Invariant:** stamps are higher than those of earlier leaders. So the first entry of a leader
-    always moves log time. The other replicas measure how long log time has stood still
-    (`kvtwist.node.replication.log.proposals.LogTimestamps`), and must begin again at this entry.
-    Otherwise a new record could expire early under the next leader.
+    **Invariant:** stamps are higher than all that this leader has applied. Replicas of 0.7.0 and
+    older count their idle time (`kvtwist.node.replication.log.proposals.LogTimestamps`) anew only
+    if log time moves. Otherwise a new record could expire early when one of them leads next.
     """
 
     __slots__ = ("_base_ms", "_base_seconds", "_latest_ms")

@@ -7,14 +7,15 @@ from math import inf
 from typing import Any
 from unittest import mock
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Delete, Increment, Put, Touch
-from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
 from kvtwist.core.raft import Entry, EntryKind
+from kvtwist.core.state.commands import NO_SESSION, SinglePut
 from kvtwist.errors import DiskFull, ManyFailed, TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import RECORD_BYTES
@@ -35,7 +36,7 @@ def timestamps_of(raft: mock.Mock, seconds: Callable[[], float]) -> LogTimestamp
         log.applied_index, raft.log.last_index = raft.applied_index, raft.last_index
         return log.has_unapplied(0)
 
-    return LogTimestamps(raft, seconds, has_unapplied)
+    return LogTimestamps(raft, seconds, has_unapplied, lambda: raft.applied_index)
 
 
 class LogTimestampsTests(SynchronousTestCase):
@@ -94,6 +95,12 @@ class LogTimeTests(SynchronousTestCase):
             ),
             max_size=60,
         )
+    )
+    @example(  # the second write does not move log time, because its leader has applied nothing
+        [
+            *(("write", 0), ("apply", 2), ("elect", 0), ("pass", 1), ("pass", 400)),
+            *(("write", 0), ("apply", 2), ("elect", 2), ("write", 0)),
+        ]
     )
     @examples(300)
     def test_never_too_fast(self, steps: list[tuple[str, int]]) -> None:
@@ -164,6 +171,17 @@ class ReplicatedTests(DurableCase):
         self.assertEqual(self.get("key"), b"value", "a key never disappears early")
         self.cluster.run(4)
         self.assertIsNone(self.get("key"))
+
+    def test_a_write_that_does_not_move_log_time(self):
+        """The quiet time before it does not count against its TTL."""
+        self.put("other", "")
+        self.cluster.run(5)
+        put = SinglePut(0, FIRST_GENERATION, NO_SESSION, 0, 0, b"key", b"value", 4000)
+        self.result(self.replicas(self.leader()).partitions[0].propose(lambda _: put))
+        self.cluster.run(0.15)
+        self.cluster.crash(self.leader())
+        self.cluster.run(2)
+        self.assertEqual(self.get("key"), b"value")
 
     def test_an_expired_key_never_comes_back(self) -> None:
         """Once a read has not found a key, no later read finds it. The next leader's clock may be

@@ -140,10 +140,16 @@ class LogTimestamps:
         nobody knows here how long log time has stood still. An earlier leader may have counted less
         time than this replica, for example after a restart. If this replica went on from its own
         count, the records in these entries would expire early.
+    :param command_index: changes with each applied command. Log time may not, if the command's
+        leader had not applied its predecessor's entries.
     """
 
     def __init__(
-        self, raft: Raft, seconds: Callable[[], float], has_unapplied: Callable[[], bool]
+        self,
+        raft: Raft,
+        seconds: Callable[[], float],
+        has_unapplied: Callable[[], bool],
+        command_index: Callable[[], int],
     ) -> None:
         self._raft = raft
         self._has_unapplied = has_unapplied
@@ -151,15 +157,16 @@ class LogTimestamps:
         self._clock: LogClock | None = None
         self._clock_term = 0
         self._clock_applied_ms = 0
-        self._applied_ms = 0
+        self._command_index = command_index
+        self._applied = 0, 0
         self._idle_seconds = 0.0
         self._ticked_at = seconds()
 
     def tick(self, log_time_ms: int) -> None:
         """Called at regular intervals, with the log time of the last applied entry."""
         now = self._seconds()
-        if log_time_ms != self._applied_ms:
-            self._applied_ms, self._idle_seconds = log_time_ms, 0.0
+        if (applied := (log_time_ms, self._command_index())) != self._applied:
+            self._applied, self._idle_seconds = applied, 0.0
         elif self._raft.leader:
             self._idle_seconds += min(now - self._ticked_at, TICK_SECONDS_MAX)
         self._ticked_at = now
@@ -172,7 +179,8 @@ class LogTimestamps:
         """
         now, clock = self._seconds(), self._clock
         if clock is None or self._clock_term != self._raft.term:
-            is_idle = log_time_ms == self._applied_ms and not self._has_unapplied()
+            applied = log_time_ms, self._command_index()
+            is_idle = applied == self._applied and not self._has_unapplied()
             idle_seconds = self._idle_seconds if is_idle else 0.0
             clock = self._clock = LogClock(log_time_ms + int(idle_seconds * 1000), now)
             self._clock_term, self._clock_applied_ms = self._raft.term, log_time_ms
