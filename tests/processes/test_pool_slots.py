@@ -144,9 +144,9 @@ class ConnectionTests(SynchronousTestCase):
     def test_calls_fail_when_the_worker_closes_the_socket(self):
         worker, child = map(self.enterContext, socket.socketpair())
         connection = WorkerConnection(os.dup(child.fileno()), child.fileno())
-        self.addCleanup(connection._socket.close)
+        self.addCleanup(lambda: connection._socket.close())  # its thread makes the socket
         _, early = connection.call(1, "check")
         worker.shutdown(socket.SHUT_WR)
-        self.assertIsNone(connection.jobs.get(timeout=SECONDS_MAX))
+        self.assertIsNone(connection.jobs.get(SECONDS_MAX))
         self.assertIsInstance(early.exception(0), LockLost)
         self.assertIsInstance(connection.call(1, "check")[1].exception(0), LockLost)
