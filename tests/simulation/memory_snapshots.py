@@ -92,7 +92,7 @@ def _copy_everything(patch):
 
 
 def _forwarding_classes():
-    classes = (each for each in _globals() if isinstance(each, type))
+    classes = (each for each in _globals() if type(each) is type)  # evaluates no lazy object
     return [each for each in classes if "__getattr__" in vars(each) and each.__base__ is object]
 
 
