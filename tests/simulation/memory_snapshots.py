@@ -62,7 +62,7 @@ def copy_process(host, objects, ip, shared=(), clock_step_seconds=0.0, is_told=F
     for dead, protocol in zip([*twin.transports], protocols, strict=True):
         dead._protocol = protocol
     for each in memo.values():
-        if isinstance(each, Timer) and each.active():
+        if type(each) is Timer and each.active():
             twin._plan(each)
     for dead in [*twin.transports] if is_told else ():
         dead.close(ConnectionLost())
