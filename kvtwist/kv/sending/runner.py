@@ -45,7 +45,7 @@ from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.kv.sending.session_scope import SessionScope, SessionScopes
 from kvtwist.kv.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
 from kvtwist.kv.sending.tracing import Trace
-from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, Windows
+from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, WRITES, Windows
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.call import Call
@@ -386,12 +386,18 @@ class RequestRunner:
 
     def _open_session(self, key: bytes, deadline: float) -> Deferred[Values]:
         first = SessionScopes(self.links, self._random, IDLE_MS / 1000)
-        scopes = self._scopes.setdefault(self.leaders.locate(key).number, first)
+        partition = self.leaders.locate(key).number
+        scopes = self._scopes.setdefault(partition, first)
         idle_seconds = scopes.idle_seconds(self.seconds(), deadline)
         arguments = {"key": key, "idle_ms": whole_ms(idle_seconds)}
         request = Request(
             self, commands.OpenSession, arguments, deadline, deadline - self.seconds()
         )
+        # It is a commit like the partition's writes, so it is as slow as they have been.
+        window = self.windows.by_kind[WRITES][partition]
+        if window.latency_seconds > _SLOW_SECONDS:
+            seconds = min(window.pace().answer_seconds, request.allowed_seconds / 2)
+            request.work_seconds = max(0.0, seconds - ATTEMPT_SECONDS)
         self.start(request)  # the writes that wait for it may have all places in the window
         return request.addCallback(
             lambda answer: answer | {"scope": SessionScope(scopes, idle_seconds, self.seconds())}
