@@ -273,8 +273,10 @@ class SimulatedTransport:
             return
         self._repeats = 0
         if self._under_way:
-            arrive, what = self._under_way.popleft()
-            there.run(lambda: arrive(what))
+            self._arrive(*self._under_way.popleft())
+
+    def _arrive(self, arrive: Callable[[Any], None], what: Any) -> None:
+        self.other.host.run(lambda: arrive(what))
 
     def _unsent_bytes(self, size_bytes: int) -> float:
         """The number of unsent bytes after a write of this size. Even an infinitely fast network

@@ -1,0 +1,214 @@
+"""Lets a crowd of clients overload three simulated nodes whose work takes time.
+
+    python -m tests.simulation.crowd [--seed N] [--clients N] [--times X] [--call put]
+
+Three clients first measure the capacity. The crowd then offers a multiple of it, while a bystander
+holds locks. Finally the load falls, and service must return. The exit code is 1 if a check fails.
+"""
+
+import argparse
+import math
+import sys
+from collections import Counter
+from itertools import count
+from random import Random
+from typing import NamedTuple
+
+from twisted.internet.defer import ensureDeferred, gatherResults
+
+from kvtwist.client import Client, Put
+from kvtwist.errors import NotDone, OutcomeUnknown
+from kvtwist.recipes import locks
+from kvtwist.recipes.queues import enqueue
+from kvtwist.testing.garbage import uncollected
+from tests.cluster import ip_of
+from tests.durable import DurableCluster, replicas_of
+from tests.simulation.campaign import be_silent
+from tests.simulation.cores import cores
+from tests.simulation.planting import instead, planted
+
+TIMEOUT_SECONDS = 5.0
+KEYS = [b"key-%d" % number for number in range(200)]
+VALUE = b"v" * 100
+CALLS = {
+    "put": lambda client, keys: client.put(keys[0], VALUE),
+    "get": lambda client, keys: client.get(keys[0]),
+    "transaction": lambda client, keys: client.transaction(*(Put(key, VALUE) for key in keys)),
+    "enqueue": lambda client, keys: client.queue(keys[0][-1:]).put(VALUE),
+}
+FEW_CLIENTS, CALLERS = 3, 64
+LOCKS = 8
+NORMAL_PART = 0.1
+"""The load after the overload, as a part of the capacity."""
+
+
+class Plan(NamedTuple):
+    """:ivar slowness: of the nodes. Slow nodes need less load, and so less time to simulate."""
+
+    seed: int = 0
+    clients: int = 100
+    times: float = 2.0
+    call: str = "put"
+    groups: str = "each"
+    partitions: int = 16
+    seconds: float = 12.0
+    slowness: float = 10.0
+
+
+class Result(NamedTuple):
+    """Rates are successful calls a second.
+
+    :ivar goodput: in the second half of the overload.
+    :ivar unknown_part: of the calls that began in the overload.
+    :ivar late_failures: of calls that began a timeout or more after the overload.
+    """
+
+    capacity: float
+    goodput: float
+    unknown_part: float
+    late_failures: int
+    lost_locks: int
+    elections: int
+    longest_iteration_seconds: float
+
+    def failed_checks(self, plan):
+        checks = {
+            "goodput": self.goodput >= min(1, plan.times) * self.capacity / 2 > 0,
+            "known outcomes": self.unknown_part < 0.01,
+            "service returns": not self.late_failures,
+            "locks are kept": not self.lost_locks,
+            "leaders stay": not self.elections,
+        }
+        return [name for name, holds in checks.items() if not holds]
+
+
+class Crowd:
+    def __init__(self, plan):
+        self._plan = plan
+        self._random = Random(f"crowd {plan.seed}")
+        self._cluster = DurableCluster(3, plan.partitions)
+        self._network = self._cluster.network
+        self._clock = self._network.clock
+        self._ips = (f"10.1.{number // 250}.{number % 250 + 1}" for number in count())
+        self._successes = 0
+
+    def run(self):
+        with uncollected(), planted(self._seed_ids):
+            try:
+                return self._run()
+            finally:
+                self._network.close()
+
+    def _seed_ids(self, patch):
+        bits = self._random.getrandbits
+        patch.replace(enqueue, "randbits", instead(bits))
+        patch.replace(locks, "unique_name", instead(lambda: b"host 1 %016x" % bits(64)))
+
+    def _run(self):
+        plan, network = self._plan, self._network
+        for number in self._cluster.disks:
+            self._cluster.start_node(number, groups=plan.groups)
+        network.run(5.0)
+        few = [self._connect() for _ in range(FEW_CLIENTS)]
+        with cores([network.host(ip_of(each)) for each in self._cluster.nodes], 0) as running:
+            self._set_slowness(running, plan.slowness)
+            capacity = self._capacity(few)
+            self._set_slowness(running, 0)
+            crowd, bystander = [self._connect() for _ in range(plan.clients)], self._connect()
+            held = [network.result_of(bystander.lock(f"lock-{at}").take()) for at in range(LOCKS)]
+            losses, terms = [each.when_lost() for each in held], self._terms()
+            self._set_slowness(running, plan.slowness)
+            during, after, half = Counter(), Counter(), plan.seconds / 2
+            self._offer(crowd, plan.times * capacity, half, during)
+            goodput = self._offer(crowd, plan.times * capacity, half, during)
+            self._offer(crowd, NORMAL_PART * capacity, TIMEOUT_SECONDS, Counter())
+            self._offer(crowd, NORMAL_PART * capacity, half / 2, after)
+            network.run(TIMEOUT_SECONDS + 0.2)
+            return Result(
+                capacity,
+                goodput,
+                during[OutcomeUnknown] / max(1, during["begun"]),
+                after["begun"] - after["done"],
+                sum(each.called for each in losses),
+                self._terms() - terms,
+                max(each.longest_seconds for each in running),
+            )
+
+    def _set_slowness(self, running, slowness):
+        for core in running:
+            core.slowness = slowness
+
+    def _connect(self):
+        """A client with its connections and sessions."""
+        host, peers = self._network.host(next(self._ips)), map(str, self._cluster.addresses)
+        options = {"timeout_seconds": TIMEOUT_SECONDS, "random": self._random.random}
+        client = Client(host, peers, insecure=True, **options)
+        self._network.result_of(client.put_many(dict.fromkeys(KEYS, VALUE)))
+        return client
+
+    def _terms(self):
+        groups = [replicas_of(node).all() for node in self._cluster.nodes.values()]
+        return sum(max(each[group].raft.term for each in groups) for group in groups[0])
+
+    def _call(self, client, outcomes):
+        def done(_):
+            self._successes += 1
+            outcomes["done"] += 1
+
+        def failed(failure):
+            outcomes[failure.trap(NotDone, OutcomeUnknown)] += 1
+
+        outcomes["begun"] += 1
+        call = CALLS[self._plan.call](client, self._random.sample(KEYS, 2))
+        return call.addCallbacks(done, failed)
+
+    def _rate(self, seconds):
+        before = self._successes
+        self._network.run(seconds)
+        return (self._successes - before) / seconds
+
+    def _capacity(self, clients):
+        """Each caller makes its next call when the last has ended."""
+        seconds = self._plan.seconds / 4
+        end = self._clock.now + 1.5 * seconds
+
+        async def repeat(client):
+            while self._clock.now < end:
+                await self._call(client, Counter())
+
+        callers = [ensureDeferred(repeat(each)) for each in clients * CALLERS]
+        self._network.run(seconds / 2)
+        rate = self._rate(seconds)
+        self._network.result_of(gatherResults(callers))
+        return rate
+
+    def _offer(self, clients, per_second, seconds, outcomes):
+        """Calls begin at random times, whatever happens to the earlier ones."""
+        for _ in range(math.ceil(per_second * seconds)):
+            when, client = self._random.uniform(0, seconds), self._random.choice(clients)
+            self._clock.after(when, lambda each: self._call(each, outcomes), client)
+        return self._rate(seconds)
+
+
+def main(arguments):
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.crowd", description=__doc__)
+    choices = {"call": [*CALLS], "groups": ["each", "one"]}
+    for name, default in Plan._field_defaults.items():
+        parser.add_argument(
+            f"--{name}", type=type(default), default=default, choices=choices.get(name)
+        )
+    plan = Plan(**vars(parser.parse_args(arguments)))
+    for name in ("clients", "times", "partitions", "seconds", "slowness"):
+        if not 0 < getattr(plan, name) < math.inf:
+            parser.error(f"--{name} must be above 0")
+    be_silent()
+    result = Crowd(plan).run()
+    for name, value in result._asdict().items():
+        print(f"{name.replace('_', ' '):28}{value:10.6g}")
+    failed = result.failed_checks(plan)
+    print(f"FAILED: {', '.join(failed)}" if failed else "passed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
