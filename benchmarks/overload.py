@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
+from harness import crowd
 from harness.cluster import Cluster
 from harness.generator import Generator
 from harness.machine import facts
@@ -110,7 +111,7 @@ def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
         f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>10}{'done':>8}"
         f"{'NotDone':>9}{'unknown':>9}{'seconds':>9}{'with start':>12}{'of peak':>9}"
     )
-    for name in options.only:
+    for name in filter(CASES.get, options.only):
         progress(name)
         yield row(CASES[name], clients if CASES[name].is_many else clients[:1], options)
     progress("")
@@ -135,19 +136,29 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--seconds", type=seconds, default=4.0, metavar="S", help="for each peak rate (4)"
     )
+    parser.add_argument("--crowd", type=int, default=100, metavar="N", help="its clients (100)")
+    parser.add_argument("--beside", metavar="COMMIT", help="also run the crowd on this commit")
+    names = [*CASES, "crowd"]
     parser.add_argument(
-        "--only", nargs="+", choices=CASES, default=[*CASES], metavar="NAME", help=", ".join(CASES)
+        "--only", nargs="+", choices=names, default=names, metavar="NAME", help=", ".join(names)
     )
     options = parser.parse_args()
-    if options.clients < 1:
-        parser.error("--clients must be positive")
+    if min(options.clients, options.crowd) < 1:
+        parser.error("--crowd and --clients must be positive")
     return options
 
 
 def main() -> None:
-    options, about = parse_options(), facts()
-    with script(), Nodes.running() as nodes:
-        print("\n".join(react(measure, nodes, options)), about, sep="\n")
+    options = parse_options()
+    has_crowd = "crowd" in options.only
+    about = facts("go", "etcd") if has_crowd else facts()
+    if CASES.keys() & options.only:
+        with script(), Nodes.running() as nodes:
+            print(*react(measure, nodes, options), sep="\n")
+    if has_crowd:
+        with script():
+            print(*crowd.lines(options), sep="\n")
+    print(about)
 
 
 if __name__ == "__main__":

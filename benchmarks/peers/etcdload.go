@@ -53,6 +53,7 @@ func main() {
 	if os.Args[1] == "leader" {
 		client = dialLeader(client)
 	}
+	var clients []*clientv3.Client
 	for {
 		var operation string
 		var valueBytes, inFlight int
@@ -64,6 +65,20 @@ func main() {
 		value := strings.Repeat("v", valueBytes)
 		var next call
 		switch operation {
+		case "crowd":
+			var count int
+			var timeout float64
+			_, err = fmt.Scan(&count, &timeout)
+			check(err)
+			for len(clients) < count {
+				clients = append(clients, dial(client.Endpoints()...))
+			}
+			callers := make([]call, inFlight)
+			for at := range callers {
+				callers[at] = requests(clients[at%count], keys, value, 1)
+			}
+			check(json.NewEncoder(os.Stdout).Encode(crowd(callers, seconds, timeout)))
+			continue
 		case "fill":
 			next = fill(client, keys, value)
 		case "put", "get", "mix":
@@ -236,6 +251,33 @@ func measure(next call, inFlight int) sample {
 	callers.Wait()
 	result.Seconds = time.Since(started).Seconds()
 	return result
+}
+
+// crowd repeats each call, and counts as benchmarks/harness/crowd_load.py does.
+func crowd(calls []call, seconds, timeout float64) map[string]int64 {
+	var done, refused, unknown int64
+	var callers sync.WaitGroup
+	started := time.Now()
+	for _, next := range calls {
+		callers.Add(1)
+		go func(next call) {
+			defer callers.Done()
+			for time.Since(started).Seconds() < seconds {
+				within, cancel := context.WithTimeout(context.Background(), time.Duration(timeout*1e9))
+				err := next(within)
+				cancel()
+				if err != nil && strings.Contains(err.Error(), "too many requests") {
+					atomic.AddInt64(&refused, 1)
+				} else if err != nil {
+					atomic.AddInt64(&unknown, 1)
+				} else if time.Since(started).Seconds() < seconds {
+					atomic.AddInt64(&done, 1)
+				}
+			}
+		}(next)
+	}
+	callers.Wait()
+	return map[string]int64{"done": done, "not_done": refused, "unknown": unknown}
 }
 
 // repeat is one caller. It returns the latencies in seconds, and the error that ended it.
