@@ -102,6 +102,22 @@ tests:
               description: "They can be used, but fewer other nodes may fail. `kvcli status` says which replicas are missing, and why."
               runbook: "docs/operations/runbooks.md#a-node-is-down"
 
+  - name: A lasting overload is an alert. One burst is none.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_refused_total{job="kvtwist", instance="a", limit="cpu"}'
+        values: "0 500x10 600+100x10"
+    alert_rule_test:
+      - {eval_time: 7m, alertname: NodeOverloaded}
+      - eval_time: 20m
+        alertname: NodeOverloaded
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: a, limit: cpu, severity: warning}
+            exp_annotations:
+              summary: "a is overloaded."
+              description: "It refuses requests for lack of CPU time. `kvcli top` shows where its load comes from."
+              runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
+
   - name: Many elections are an alert. Many hand-overs are none.
     interval: 1m
     input_series:

@@ -97,6 +97,16 @@ groups:
           description: "`kvcli status` shows whether partitions are unavailable. The log of each node says what it refuses."
           runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
+      - alert: NodeOverloaded
+        expr: rate(kvtwist_refused_total{limit="cpu"}[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded."
+          description: "It refuses requests for lack of CPU time. `kvcli top` shows where its load comes from."
+          runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
+
       - alert: SlowDisk
         expr: histogram_quantile(0.99, rate(kvtwist_sync_seconds_bucket[5m])) > 0.5
         for: 10m

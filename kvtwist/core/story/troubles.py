@@ -219,6 +219,8 @@ class RefusedEpisode(_Counted):
 
     def text(self) -> str:
         node, limit = self.subject
+        if limit == "cpu":
+            return f"{node} is overloaded, and has refused {self.count:,} requests: see kvcli top."
         return f"{node} has refused {self.count:,} requests or connections: over {limit}."
 
 

@@ -177,6 +177,9 @@ class LeaderGuesses:
 
     def _check_calls(self, link: Link) -> None:
         """Only the replicas of a partition know its leader. Any gateway will do."""
+        # A map costs a node as much as many requests, so asking would feed an overload.
+        if link.is_busy and not link.is_quiet:
+            return
         links, witnesses = self.links, dict[Link, None]()
         numbers = set[int]().union(*[call.partitions for call in self._stuck(link)])
         for row in dict.fromkeys([self.partitions[number].replicas for number in numbers]):

@@ -13,6 +13,7 @@ both jobs for all attempts, because a coroutine for each request would cost more
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred
@@ -79,6 +80,7 @@ class Request(Call):
     :ivar kind: of its window; an index of `kvtwist.kv.sending.window.Windows.by_kind`.
     :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
     :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
+    :ivar on_attempt_end: set while the attempt has a place in the limit of an overloaded node.
     """
 
     is_stale = is_out_of_time = False
@@ -93,6 +95,7 @@ class Request(Call):
     kind = WRITES
     window: Window | None = None
     sent_at = 0.0
+    on_attempt_end: Callable[[Request, bool | None], None] | None = None
 
     def __init__(
         self,
@@ -120,11 +123,27 @@ class Request(Call):
         else:
             self.kind = READS
 
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it is a write that an earlier attempt may have carried out."""
+        return self.write_attempts is not None and self.write_attempts.is_unknown
+
+    def free_place(self, is_served: bool | None) -> None:
+        """Give up the attempt's place at an overloaded node, if it has one.
+
+        :param is_served: whether the node had time for it; ``None`` if that is not known.
+        """
+        ended, self.on_attempt_end = self.on_attempt_end, None
+        if ended is not None:
+            ended(self, is_served)
+
     def admitted(self, window: Window) -> None:
         self.window = window
         self.runner.start(self)
 
     def answered(self, answer: Values) -> None:
+        if self.on_attempt_end is not None:
+            self.free_place(True)
         window = self.window
         if window is not None:
             window.answered(self.sent_at, self.weight)
@@ -181,6 +200,7 @@ class Request(Call):
 
         Other requests take them at once. Their callbacks may even cancel this one.
         """
+        self.free_place(None)
         if self.write_attempts is not None:
             self.write_attempts.end()
         window, self.window = self.window, None

@@ -30,6 +30,7 @@ from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
     KeyLocked,
     KvtwistError,
+    NoAnswer,
     NotSent,
     OutcomeUnknown,
     Refused,
@@ -38,6 +39,7 @@ from kvtwist.errors import (
 from kvtwist.kv.sending import retries
 from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.kv.sending.links import Links, kvtwist_error, log_if_bug
+from kvtwist.kv.sending.node_limit import EXTRA_SECONDS, NodeLimit
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
@@ -49,6 +51,7 @@ from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, WRITES, Win
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.call import Call
+from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.retry_policy import is_retryable
 
 ATTEMPT_MS = whole_ms(ATTEMPT_SECONDS)
@@ -77,6 +80,7 @@ class RequestRunner:
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
         self._renewal_sessions = ClientSessions(reactor, self._open_session, seconds)
         self._scopes: dict[int, SessionScopes] = {}  # by partition
+        self._node_limits: dict[Route, NodeLimit] = {}
         self.windows = Windows(reactor, links.timeouts, timeout_seconds)
         self.windows.on_slow_answer = self._ask_about_disks
         self._next_disk_query_seconds = 0.0
@@ -95,6 +99,8 @@ class RequestRunner:
         stopping = links.stop()
         if not links.has_no_reactor:
             self.windows.close(links.why_stopped)
+            while self._node_limits:
+                self._node_limits.popitem()[1].close()
         return stopping
 
     def _forget_revisions(self) -> None:
@@ -175,6 +181,7 @@ class RequestRunner:
         """An attempt has failed: make another one, or fail *request*."""
         if request.link is not None:
             self.leaders.learn(self.leaders.locate(request.key), request.link, error)
+            self._learn_of_overload(request, request.link, error)
         try:
             self._check_retryable(request, error)
         except KvtwistError as final:
@@ -186,6 +193,49 @@ class RequestRunner:
             self._prepare(request)
         else:
             request.end(self._final_error(request))
+
+    def _learn_of_overload(self, request: Request, route: Route, error: KvtwistError) -> None:
+        is_overload = is_busy(error) or (isinstance(error, NoAnswer) and route.link.is_busy)
+        if is_overload and route not in self._node_limits:
+            self._node_limits[route] = NodeLimit(
+                self.links.timeouts, self._send_in_turn, self._has_moved, self._random
+            )
+            for each in route.link.calls():  # their answers or refusals will be late
+                if isinstance(each, Request):
+                    each.deadline = min(
+                        each.deadline + EXTRA_SECONDS, each.end_seconds + GRACE_SECONDS
+                    )
+        request.free_place(False if is_overload else None)
+
+    def _waits_for_turn(self, request: Request, route: Route, now: float) -> bool:
+        """Queue *request* if its node is overloaded, and it has no place there yet."""
+        limit = self._node_limits.get(route)
+        if limit is None or request.on_attempt_end is not None:
+            return False
+        if not limit.is_needed(now):
+            del self._node_limits[route]
+            return False
+        is_renewal, window = request.kind == RENEWALS, request.window
+        # A request for a partition that is down would hold the place for its whole attempt.
+        if (is_renewal and not request.attempts) or (window is not None and window.is_outage):
+            return False
+        request.link = route
+        limit.wait(
+            request, is_renewal or request.is_unknown or request.command is commands.OpenSession
+        )
+        return True
+
+    def _has_moved(self, request: Request) -> bool:
+        return self.leaders.connected(request.key, request.is_stale)[1] not in (None, request.link)
+
+    def _send_in_turn(self, request: Request) -> None:
+        _, route = self.leaders.connected(request.key, request.is_stale)
+        if route is None or route is request.link:
+            assert request.link is not None
+            self._send(request, request.link)
+        else:  # another node leads by now
+            request.free_place(None)
+            self._send(request, route)
 
     def send_again(self, request: Request) -> None:
         """The connection may have room for *request* now."""
@@ -293,6 +343,8 @@ class RequestRunner:
         if left_seconds <= 0:
             self.failed(request, NotSent("there was no time left to send it"))
             return
+        if self._node_limits and self._waits_for_turn(request, link, now):
+            return
         if write_attempts is not None and write_attempts.leave_unusable_session(
             link.connection, now, request.end_seconds
         ):
@@ -305,15 +357,19 @@ class RequestRunner:
         is_slow = window is not None and window.latency_seconds > _SLOW_SECONDS
         if write_attempts is not None and request_id is None:
             timeout_ms = whole_ms(left_seconds)
-        elif is_slow or request.attempts or request.work_seconds or left_seconds < ATTEMPT_SECONDS:
+        elif (
+            is_slow
+            or request.attempts
+            or request.work_seconds
+            or request.on_attempt_end
+            or left_seconds < ATTEMPT_SECONDS
+        ):
             pace = window.pace() if window is not None and is_slow else None
-            work, before = request.work_seconds, request.timeout_seconds - GRACE_SECONDS
-            failures = request.attempts - request.refusals
-            seconds = retries.attempt_seconds(failures, left_seconds, work, before, pace)
-            timeout_ms = whole_ms(seconds)
-            if not request.is_stale:
-                request.partitions = (self.leaders.locate(request.key).number,)
-        arguments["timeout_ms"] = timeout_ms
+            timeout_ms = whole_ms(self._plan_long_attempt(request, left_seconds, pace))
+        # An overloaded node needs longer to report that the time is up, and nothing was done.
+        arguments["timeout_ms"] = (
+            timeout_ms - timeout_ms // 4 if request.on_attempt_end else timeout_ms
+        )
         request.link = link
         request.timeout_seconds = seconds = timeout_ms / 1000 + GRACE_SECONDS
         request.deadline = now + seconds
@@ -328,7 +384,20 @@ class RequestRunner:
                 raise
             request.end(error)
 
+    def _plan_long_attempt(
+        self, request: Request, left_seconds: float, pace: retries.Pace | None
+    ) -> float:
+        """Let the attempt be recalled from a silent node, and return its timeout."""
+        if not request.is_stale:
+            request.partitions = (self.leaders.locate(request.key).number,)
+        work, before = request.work_seconds, request.timeout_seconds - GRACE_SECONDS
+        if request.on_attempt_end is not None:
+            work += EXTRA_SECONDS
+        failures = request.attempts - request.refusals
+        return retries.attempt_seconds(failures, left_seconds, work, before, pace)
+
     def _start_in_new_session(self, request: Request) -> None:
+        request.free_place(None)
         if request.kind == RENEWALS:
             request.write_attempts = WriteAttempts(self._renewal_sessions)
         self.start(request)
@@ -378,7 +447,11 @@ class RequestRunner:
         if self.seconds() < self._next_disk_query_seconds:
             return
         self._next_disk_query_seconds = self.seconds() + DISK_QUERY_SECONDS
-        if connected := [each for each in self.links.all() if each.connection is not None]:
+        if connected := [
+            each
+            for each in self.links.all()
+            if each.connection is not None and not each.link.is_busy
+        ]:
             link = connected[int(self._random() * len(connected))]
             asked = link.call(commands.DescribeDisks, {}, DISK_QUERY_SECONDS)
             asked.addCallback(lambda answer: answer["sync_ms"] / 1000)

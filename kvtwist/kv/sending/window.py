@@ -151,6 +151,11 @@ class Window:
     def is_idle(self) -> bool:
         return not (self.in_flight or self.retrying or self._waiting)
 
+    @property
+    def is_outage(self) -> bool:
+        """Whether the last attempt has found its partition unavailable."""
+        return isinstance(self.trouble, Unavailable)
+
     def try_enter(self, weight: int) -> bool:
         """Take a place if one is free. Otherwise `wait` for it."""
         in_flight = self.in_flight
@@ -277,8 +282,7 @@ class Window:
             return self.in_flight < self.limit
         if self.in_flight + self.retrying < self.limit:
             return True
-        is_outage = isinstance(self.trouble, Unavailable)
-        return is_outage and not self.in_flight and self.retrying < RETRYING_MAX
+        return self.is_outage and not self.in_flight and self.retrying < RETRYING_MAX
 
     def _is_out_of_date(self) -> bool:
         return self._windows.seconds() - self._answered_at > IDLE_SECONDS + self.latency_seconds

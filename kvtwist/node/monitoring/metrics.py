@@ -44,6 +44,7 @@ _COUNTED: Final = (
     ("snapshot", "failed"),
     ("refused", "connections_max"),
     ("refused", "connections_per_address_max"),
+    ("refused", "cpu"),
     ("refused", "requests_in_flight_max"),
     ("refused", "request_bytes_in_flight_max"),
 )

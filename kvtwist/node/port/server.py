@@ -17,6 +17,7 @@ from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.port.access import described
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.port.memory_limit import ConnectionMemoryLimit
+from kvtwist.wire.connection.admission_control import AdmissionControl
 from kvtwist.wire.connection.connection import Connection, Responders
 from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.connection.run_queue import RunQueue
@@ -81,6 +82,7 @@ class Server(Factory):
         self._memory_limit = ConnectionMemoryLimit(admission.limits.all_connections_bytes_max())
         self._rate_limited_log = log
         self._run_queue = RunQueue(reactor, timeouts.seconds)
+        self._admission_control = AdmissionControl(reactor, timeouts.seconds, write_batch)
         self._sweeping = LoopingCall(self._sweep)
         self._sweeping.clock = reactor
 
@@ -101,6 +103,7 @@ class Server(Factory):
             self._run_queue,
             self._events.refused,
             lambda command: self._events.security("forbidden", principal, described(command)),
+            self._admission_control,
         )
         self._admission.add(connection, host)
         connection.when_lost(lambda _: self._connection_lost(connection, host))

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Any
+from typing import Any, Final
 
 from kvtwist.errors import KvtwistError, NoAnswer, NotSent, OutcomeUnknown, Overloaded
 from kvtwist.wire.amp.boxes import ERROR_CODE, ERROR_DESCRIPTION, Box, OversizedBox, Parts
@@ -24,6 +24,10 @@ from kvtwist.wire.codecs.fast_codec import ANSWERED, read_answer, write_request
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.timeouts import Timeouts
+
+BUSY_TEXT: Final = "the node is overloaded; kvcli top shows where its load comes from"
+BUSY_SECONDS: Final = 30.0
+"""A peer counts as busy for so long after a refusal for lack of CPU time."""
 
 
 class CallsInFlight:
@@ -53,7 +57,7 @@ class CallsInFlight:
         self._earliest = inf  # no call in flight has an earlier deadline
         self._last_tag = 0
         self._has_new_answer = False  # since the last `expire`: a clock for each would cost more
-        self._answered_at = -inf
+        self._answered_at = self._busy_until = -inf
         self._waiting: deque[Call] = deque()
         self._waiting_large: deque[Call] = deque()
         self._in_turn: Call | None = None  # the large call that is being given room
@@ -121,9 +125,9 @@ class CallsInFlight:
     def answered(self, tag: bytes, box: Box) -> None:
         """Take in an answer. It is ignored if no request with this tag is in flight."""
         call = self._end(tag)
+        self._has_new_answer = True  # even a late answer is a sign of life
         if call is None:
             return
-        self._has_new_answer = True
         try:
             if isinstance(box, OversizedBox):
                 raise ValueError(f"it is over the limit {box.setting}={box.limit}")
@@ -157,10 +161,17 @@ class CallsInFlight:
 
     def failed(self, tag: bytes, box: Box) -> None:
         call = self._end(tag)
+        self._has_new_answer = True
+        error = read_error(box.get(ERROR_CODE, b""), box.get(ERROR_DESCRIPTION, b""))
+        if is_busy(error):
+            self._busy_until = self._timeouts.seconds() + BUSY_SECONDS
         if call is not None:
-            self._has_new_answer = True
-            code, description = box.get(ERROR_CODE, b""), box.get(ERROR_DESCRIPTION, b"")
-            call.failed(read_error(code, description))
+            call.failed(error)
+
+    @property
+    def is_peer_busy(self) -> bool:
+        """Whether the peer has lately refused a request for lack of CPU time, even too late."""
+        return self._timeouts.seconds() < self._busy_until
 
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""
@@ -278,6 +289,20 @@ class CallsInFlight:
             self._in_turn = large.popleft()
             return self._in_turn
         return self._waiting.popleft() if self._waiting else None
+
+
+def busy() -> Overloaded:
+    """Return the refusal for lack of CPU time. Old clients retry if it names this setting."""
+    return Overloaded(BUSY_TEXT, setting="requests_in_flight_max", limit=0)
+
+
+def is_busy(error: KvtwistError) -> bool:
+    """Whether *error* is the refusal that `busy` makes."""
+    return (
+        isinstance(error, Overloaded)
+        and error.setting == "requests_in_flight_max"
+        and not error.limit
+    )
 
 
 def overloaded(setting: str, limit: int) -> Overloaded:

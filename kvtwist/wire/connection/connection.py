@@ -46,6 +46,7 @@ from kvtwist.errors import NotSent, Overloaded
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs import fast_codec
+from kvtwist.wire.connection.admission_control import AdmissionControl
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.calls import CallsInFlight
 from kvtwist.wire.connection.http_hint import http_hint
@@ -105,6 +106,7 @@ class Connection(Protocol):
     :param run_queue: the connection waits here if its requests take long.
     :param on_refused: called when a request is over a limit, with the name of the setting.
     :param on_forbidden: called with the name of a command that the peer's rights do not allow.
+    :param admission: shared by the connections of one node.
 
     :ivar certificate: the peer's; ``None`` without TLS.
     :ivar principal: the holder of that certificate. Its rights apply to each request.
@@ -130,6 +132,7 @@ class Connection(Protocol):
         run_queue: RunQueue | None = None,
         on_refused: Callable[[str], None] = lambda setting: None,
         on_forbidden: Callable[[str], None] = lambda command: None,
+        admission: AdmissionControl | None = None,
     ) -> None:
         self._on_forbidden = on_forbidden
         self._limits = limits
@@ -157,6 +160,7 @@ class Connection(Protocol):
             on_refused,
             self.report_forbidden,
         )
+        self._requests.admission = admission
         self._receiver: IncomingRequests | CallsInFlight | _Diversion = (
             self._requests if self._has_responders else self._calls
         )
@@ -316,6 +320,7 @@ class Connection(Protocol):
 
     def _resume_reading(self) -> None:
         dispatcher, writer = self._dispatcher, self._writer
+        self._requests.resume()
         while dispatcher.has_waiting and not writer.is_full:
             self._write_batch.run(dispatcher.take_waiting)
         if not writer.is_full and self.transport is not None:
@@ -390,9 +395,9 @@ class Connection(Protocol):
 
         :param is_lost: the log already says that the peer is lost, so do not log it again.
         """
-        is_busy, is_paused = self._requests.unanswered > 0, self._writer.is_full
+        is_busy = self._requests.unanswered > len(self._requests.stalled)
         why = self._idle_check.reason_to_close(
-            interval_seconds, self._dispatcher, is_busy, is_paused
+            interval_seconds, self._dispatcher, is_busy, self._writer.is_full
         )
         if why and is_lost:
             self.disconnect(why)

@@ -171,6 +171,11 @@ class Link:
         return self.connection.handshake if self.connection is not None else None
 
     @property
+    def is_busy(self) -> bool:
+        """Whether the peer has lately refused a request for lack of CPU time."""
+        return self.connection is not None and self.connection.calls_in_flight.is_peer_busy
+
+    @property
     def round_trip_seconds(self) -> float | None:
         """How long the last ping took; ``None`` without a connection."""
         return self.round_trips[-1] if self.round_trips and self.connection is not None else None

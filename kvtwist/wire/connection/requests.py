@@ -17,7 +17,9 @@ path as all others.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -56,7 +58,8 @@ from kvtwist.wire.amp.boxes import (
 from kvtwist.wire.amp.codec import Codec, Values, codec_of
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.codecs.error_codec import crosses_the_wire, write_error
-from kvtwist.wire.connection.calls import overloaded
+from kvtwist.wire.connection.admission_control import CONTROLLED, AdmissionControl
+from kvtwist.wire.connection.calls import busy, overloaded
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.parked import ParkedRequests
 from kvtwist.wire.connection.request_tally import RequestTally
@@ -66,6 +69,7 @@ from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
 Arguments: TypeAlias = Values
 _log = Logger(namespace="kvtwist.wire")
 _NOT_COUNTED: Final = RequestTally()
+_BUSY: Final = dict(zip((ERROR_CODE, ERROR_DESCRIPTION), write_error(busy()), strict=True))
 
 
 class PendingRequest:
@@ -175,6 +179,8 @@ class IncomingRequests:
     :param refused: called when a request is over a limit, with the name of the setting.
     :param forbidden: called with the name of a command that has failed for lack of rights.
 
+    :ivar admission: decides when the peer's requests begin. With ``None``, all begin at once.
+    :ivar stalled: admitted requests that wait until the peer has read earlier answers.
     :ivar unanswered: the number of requests without an answer. Parked ones do not count.
     :ivar request_bytes: the total size of these requests, and of the parked ones.
     """
@@ -204,6 +210,8 @@ class IncomingRequests:
         self._deferred: dict[Deferred[Arguments], None] = {}
         self._pending: dict[PendingRequest, int] = {}  # with the size of each
         self._parked = ParkedRequests()
+        self.admission: AdmissionControl | None = None
+        self.stalled: deque[Callable[[bool], None]] = deque()
         self._is_stopping = False
         self._is_over = False
         self._arrived_at = 0.0
@@ -270,11 +278,69 @@ class IncomingRequests:
         tag: bytes | None,
         size: int,
     ) -> None:
+        admission = self.admission
+        if arguments.get("forwarded"):  # the node that forwards it has admitted it
+            tally = _NOT_COUNTED
+        elif (
+            admission is not None
+            and codec.name in CONTROLLED
+            and not admission.try_admit(self, codec.name, arguments)
+        ):
+            self.unanswered += 1
+            self.request_bytes += size
+            decide = partial(self._decided, codec, responder, tally, arguments, tag, size)
+            admission.wait(self, arguments, decide)
+            return
+        self._respond(codec, responder, tally, arguments, tag, size)
+
+    def _decided(
+        self,
+        codec: Codec,
+        responder: Responder,
+        tally: RequestTally,
+        arguments: Arguments,
+        tag: bytes | None,
+        size: int,
+        is_admitted: bool,
+    ) -> None:
+        """End the wait of a request. While the peer does not read, answers must not pile up."""
+        writer, self._arrived_at = self._writer, 0.0
+        if is_admitted and writer.is_full and (self.stalled or writer.send_queue.is_full):
+            again = partial(self._decided, codec, responder, tally, arguments, tag, size)
+            self.stalled.append(again)
+            return
+        self.unanswered -= 1
+        self.request_bytes -= size
+        if is_admitted:
+            self._respond(codec, responder, tally, arguments, tag, size)
+        else:
+            tally.at_once += 1
+            tally.not_done += 1
+            self._refused("cpu")
+            if tag is not None:
+                writer.write(write_box({ERROR: tag, **_BUSY}))
+        if writer.batched_bytes > BATCH_BYTES_MAX:
+            writer.flush()
+        if not self.unanswered:
+            self._done()
+
+    def resume(self) -> None:
+        """Begin the stalled requests, as long as this end can send the answers."""
+        while self.stalled and not self._writer.is_full:
+            self.stalled.popleft()(True)
+
+    def _respond(
+        self,
+        codec: Codec,
+        responder: Responder,
+        tally: RequestTally,
+        arguments: Arguments,
+        tag: bytes | None,
+        size: int,
+    ) -> None:
         began = self._arrived_at
         if not began:  # one look at the clock for all requests that have arrived together
             began = self._arrived_at = self._timeouts.seconds()
-        if arguments.get("forwarded"):
-            tally = _NOT_COUNTED
         try:
             answer = responder(self._connection, arguments)
             if isinstance(answer, PendingRequest):
@@ -429,6 +495,9 @@ class IncomingRequests:
     def cancel(self) -> None:
         """The connection is lost: stop all work on its requests."""
         self._is_over = True
+        self.stalled.clear()
+        if self.admission is not None:
+            self.admission.forget(self)
         for answer in tuple(self._deferred):
             answer.cancel()
         self._parked.end_overdue(inf)

@@ -1,0 +1,132 @@
+"""A client whose node refuses requests for lack of CPU time."""
+
+from kvtwist.client import Get, Put
+from kvtwist.errors import NotDone, OutcomeUnknown
+from kvtwist.wire import commands
+from kvtwist.wire.connection import admission_control
+from kvtwist.wire.connection.admission_control import AdmissionControl
+from tests.cluster import MemoryCluster, ip_of
+from tests.durable import DurableCase
+
+
+class BusyNodeTests(DurableCase):
+    def setUp(self):
+        super().setUp()
+        self.result(self.client.put_many(dict.fromkeys("abcdefgh", "0")))
+        self.clock, self.busy_until, self.refusals = self.cluster.network.clock, 0.0, 0
+
+        def wait(control, caller, arguments, decide):
+            self.refusals += 1
+            self.clock.after(0.1, decide, False)
+
+        self.patch(AdmissionControl, "try_admit", lambda *_: self.clock.now >= self.busy_until)
+        self.patch(AdmissionControl, "wait", wait)
+
+    def be_busy(self, seconds):
+        self.busy_until = self.clock.now + seconds
+
+    def flood(self):
+        return [self.client.increment(key) for key in "abcdefgh" * 25]
+
+    def test_it_backs_off_and_fails_as_not_done(self):
+        self.be_busy(10)
+        calls = self.flood()
+        self.cluster.run(0.5)
+        self.refusals = 0
+        self.cluster.run(4.7)
+        self.assertLess(self.refusals, 10)
+        for call in calls:
+            self.assertIn("kvcli top", str(self.failureResultOf(call, NotDone).value))
+
+    def test_it_recovers_and_applies_each_write_once(self):
+        self.be_busy(1)
+        for call in self.flood():
+            self.result(call)
+        self.assertEqual({*map(self.get, "abcdefgh")}, {b"25"})
+        self.cluster.run(11)
+        self.put("a", "")
+        self.assertEqual(self.client._kv.runner._node_limits, {})
+
+    def test_each_kind_of_call_is_retried(self):
+        client = self.client
+        for call in (
+            lambda: client.get_many([*"abc"]),
+            lambda: client.put_many(dict.fromkeys("abc", "")),
+            lambda: client.transaction(*(Put(key, "") for key in "abc")),
+            lambda: client.transaction(*map(Get, "abc")),
+            lambda: client.count(""),
+            lambda: client.queue("q").put(""),
+            lambda: client.queue("q").take().take(),
+            lambda: client.lock("l").take(),
+        ):
+            self.refusals = 0
+            self.be_busy(0.5)
+            self.result(call())
+            self.assertTrue(self.refusals)
+
+    def test_a_write_without_an_answer_stays_unknown(self):
+        self.be_busy(10)
+        silence = self.patch(AdmissionControl, "wait", lambda *_: None)
+        call = self.client.put("a", "1")
+        self.cluster.run(0.1)
+        silence.restore()
+        self.cluster.run(5.2)
+        self.failureResultOf(call, OutcomeUnknown)
+
+    def test_a_late_call_takes_a_free_place(self):
+        self.be_busy(0.05)
+        self.put("a", "1")
+        runner = self.client._kv.runner
+        late = runner.request(commands.Get, {"key": b"a"}, 5.0, runner.seconds() + 0.5)
+        self.assertEqual(self.result(late).value, b"1")
+
+    def test_closing_ends_the_waiting_calls(self):
+        self.be_busy(10)
+        calls = self.flood()
+        self.cluster.run(1)
+        self.result(self.client.close())
+        for call in calls:
+            self.failureResultOf(call)
+
+    def test_cancelled_calls_free_their_places(self):
+        self.be_busy(0.3)
+        calls = self.flood()
+        self.cluster.run(0.19)
+        limits = self.client._kv.runner._node_limits.values()
+        self.assertTrue(any(each._sent_at for each in limits))
+        for call in reversed(calls):
+            call.addErrback(lambda _: None).cancel()
+        self.put("a", "1")
+        self.assertEqual(self.get("a"), b"1")
+
+
+class ThreeNodesTests(BusyNodeTests):
+    size, groups = 3, "one"
+
+    def test_waiting_calls_leave_a_node_that_freezes(self):
+        leader = self.client._kv.runner.leaders.locate(b"a").route.member
+        self.be_busy(0.6)
+        calls = self.flood()
+        self.cluster.run(0.6)
+        self.cluster.network.host(ip_of(int(leader[-1]))).freeze()
+        for call in calls:
+            self.result(call)
+
+
+class PipelineTests(DurableCase):
+    """A program without retries, at a node whose budget is small."""
+
+    def setUp(self):
+        self.patch(admission_control, "BUDGET_MAX", 64.0)
+        self.cluster = MemoryCluster(1)
+        self.cluster.found()
+        self.client = self.cluster.client()
+
+    def test_large_answers_wait_for_their_reader(self):
+        self.result(self.client.put("large", bytes(500_000)))
+        (route,) = self.client._kv.links.all()
+        keys = [b"absent"] * 64 + [b"large"] * 100
+        calls = [route.call(commands.Get, {"key": key}, 30) for key in keys]
+        calls.append(route.call(commands.Delete, {"key": b"large"}, 30))
+        answers = [*map(self.result, calls)]
+        self.assertEqual({len(each["value"]) for each in answers[64:-1]}, {500_000})

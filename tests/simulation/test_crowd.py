@@ -1,0 +1,36 @@
+"""A crowd of clients on nodes whose work takes time."""
+
+import os
+import subprocess
+import sys
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.releases import REPOSITORY
+from tests.simulation.crowd import Crowd, Plan, Result
+
+
+class CrowdTests(SynchronousTestCase):
+    def test_service_goes_on_and_returns(self):
+        plan = Plan(clients=30, seconds=8)
+        result = Crowd(plan).run()
+        self.assertEqual(result.failed_checks(plan), [], result)
+
+    def test_each_check_can_fail(self):
+        self.assertEqual(Result(100, 50, 0.009, 0, 0, 0, 0).failed_checks(Plan()), [])
+        self.assertEqual(len(Result(100, 49, 0.01, 1, 1, 1, 0).failed_checks(Plan())), 5)
+
+
+class DeterminismTests(SynchronousTestCase):
+    def test_a_seed_replays(self):
+        def report(seed):
+            small = (f"--seed={seed}", "--clients=4", "--seconds=1", "--partitions=2")
+            command = (sys.executable, "-m", "tests.simulation.crowd", *small)
+            variables = os.environ | {"PYTHONHASHSEED": "random"}
+            return subprocess.run(
+                command, cwd=REPOSITORY, env=variables, capture_output=True, check=False
+            ).stdout
+
+        first = report(1)
+        self.assertEqual(report(1), first)
+        self.assertNotEqual(report(2), first)

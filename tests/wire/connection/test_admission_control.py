@@ -1,0 +1,151 @@
+"""The budget of a node, with a reactor whose iterations take as long as the test says."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Put
+from kvtwist.wire.connection.admission_control import ITERATION_SECONDS, AdmissionControl
+from kvtwist.wire.connection.write_batch import WriteBatch
+
+
+class AdmissionTests(SynchronousTestCase):
+    def setUp(self):
+        self.now, self.due, self.begun, self.refused = 0.0, [], [], []
+        self.control = AdmissionControl(self, lambda: self.now, WriteBatch())
+
+    def callLater(self, _, call, *arguments):
+        self.due.append(lambda: call(*arguments))
+
+    def iterate(self, seconds=0.001):
+        """Returns the requests that begin in the next iteration."""
+        self.now += seconds
+        due, self.due, self.begun = self.due, [], []
+        for call in due:
+            call()
+        return self.begun
+
+    def offer(self, caller, count=1, name=b"Put", timeout_ms=30_000, **more):
+        for number in range(count):
+            arguments = {"key": b"%d" % number, "timeout_ms": timeout_ms, **more}
+
+            def decide(is_admitted, request=f"{caller}{number}"):
+                (self.begun if is_admitted else self.refused).append(request)
+
+            if self.control.try_admit(caller, name, arguments):
+                decide(True)
+            else:
+                self.control.wait(caller, arguments, decide)
+        return arguments
+
+    def exhaust(self):
+        """Leave a budget of eight, which is used up."""
+        self.offer("x", 16)
+        self.iterate(2 * ITERATION_SECONDS)
+        self.iterate()
+        self.offer("x", 8)
+        self.begun.clear()
+
+    def overload(self):
+        for _ in range(2):
+            self.offer("x", 32)
+            self.iterate(2 * ITERATION_SECONDS)
+        for _ in range(5):
+            self.iterate()
+        while self.control.try_admit("x", b"Put", {}):
+            pass
+
+    def test_a_fast_node_delays_nothing_and_keeps_no_timer(self):
+        for _ in range(5):
+            self.offer("a", 1000)
+            self.assertEqual(len(self.begun), 1000)
+            self.iterate(0.02)
+        self.iterate()
+        self.assertEqual(self.due, [])
+
+    def test_the_budget_follows_the_cost(self):
+        for cost in (0.001, 0.01, 0.002):
+            for _ in range(15):
+                self.offer("a", 200)
+                self.iterate(cost * len(self.begun))
+            self.assertApproximates(cost * len(self.begun), ITERATION_SECONDS, 0.02)
+
+    def test_callers_take_turns_and_keep_their_order(self):
+        self.exhaust()
+        self.offer("a", 50)
+        self.offer("b", 2)
+        self.assertEqual(self.iterate()[:6], ["a0", "b0", "a1", "b1", "a2", "a3"])
+
+    def test_a_wait_uses_up_the_timeout(self):
+        self.overload()
+        arguments = self.offer("a", timeout_ms=500)
+        self.offer("b", timeout_ms=200)
+        self.assertEqual((self.iterate(0.1), self.refused), (["a0"], ["b0"]))
+        self.assertEqual(arguments["timeout_ms"], 400)
+
+    def test_a_long_iteration_refuses_at_once(self):
+        self.overload()
+        self.offer("a", timeout_ms=500)
+        self.now += 0.2
+        self.offer("b", timeout_ms=500)
+        self.assertEqual(self.refused, ["b0"])
+
+    def test_renewals_go_first_but_not_a_flood_of_them(self):
+        self.exhaust()
+        self.offer("a", name=b"Touch", key=b"other", version=None)
+        self.assertEqual(self.begun, [])
+        self.offer("a", 100, b"Touch", version=1)
+        self.assertEqual(len(self.begun), 8)
+
+    def test_a_release_passes_no_write_of_its_own_client(self):
+        self.exhaust()
+        self.offer("a")
+        for caller in "ab":
+            self.offer(caller, name=b"Delete", version=1)
+        self.assertEqual(self.begun, ["b0"])
+
+    def test_the_release_of_a_hold_goes_first(self):
+        self.exhaust()
+        self.offer("a", name=b"ObserveKeys", keys=[b"k"], release=None)
+        self.offer("b", name=b"ObserveKeys", keys=[b"k"], release=7)
+        self.assertEqual(self.begun, ["b0"])
+
+    def test_many_keys_weigh_more(self):
+        self.exhaust()
+        self.offer("a", 2, b"PutMany", keys=[b""] * 100)
+        self.assertEqual(self.iterate(), ["a0"])
+
+    def test_a_lost_connection(self):
+        self.exhaust()
+        self.offer("a")
+        self.control.forget("a")
+        self.assertEqual((self.iterate(), self.refused), ([], []))
+
+    def test_one_pause_is_no_overload(self):
+        self.exhaust()
+        arguments = self.offer("a", timeout_ms=600)
+        self.now += 3
+        self.offer("b", 20, timeout_ms=600)
+        self.iterate()
+        self.offer("c", 20, timeout_ms=600)
+        for _ in range(10):
+            self.iterate()
+        self.assertEqual((self.refused, self.due, arguments["timeout_ms"]), ([], [], 400))
+
+    def test_costly_requests_end_the_iteration_early(self):
+        def scan(_):
+            self.now += 0.1
+            self.begun.append("scan")
+
+        self.exhaust()
+        for _ in range(8):
+            self.control.wait("a", {"timeout_ms": None}, scan)
+        self.assertEqual(len(self.iterate()), 2)
+
+    def test_a_renewal_passes_no_request_of_its_client_for_the_same_key(self):
+        self.exhaust()
+        self.offer("a", key=b"k")
+        self.offer("b", name=b"PutMany", keys=[b"k"])
+        self.offer("c", name=b"Transaction", key=b"other", operations=[Put(b"k", b"")])
+        self.offer("d", key=b"other")
+        for caller in "abcd":
+            self.offer(caller, name=b"Touch", key=b"k", version=1)
+        self.assertEqual(self.begun, ["d0"])
