@@ -78,12 +78,6 @@ NO_CERT: str = type("NoCert", (str,), {})()
 
 PEERS_VARIABLE = "KVTWIST_PEERS"
 
-DEFAULT_PEERS_VARIABLE = "_KVWORKER_DEFAULT_PEERS"
-"""The default of ``kvcli queue work``, while the application's import may still set the peers."""
-
-used_default_peers: set[str] = set()
-"""Contains that default once the application has got it."""
-
 CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
 
 _system_random = random.SystemRandom().random
@@ -865,8 +859,6 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
     """
     if peers is None:
         peers = os.environ.get(PEERS_VARIABLE)
-    if peers is None and (peers := os.environ.get(DEFAULT_PEERS_VARIABLE)):
-        used_default_peers.add(peers)
     if peers is None:
         raise ConfigurationError(
             f'name some nodes: Client(":8001,:8002"), or the variable {PEERS_VARIABLE}'

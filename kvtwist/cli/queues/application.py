@@ -16,7 +16,7 @@ from click.core import ParameterSource
 
 from kvtwist import aio, blocking
 from kvtwist.cli.group import Invocation
-from kvtwist.cli.queues import default_peers
+from kvtwist.cli.queues.default_peers import DefaultPeers
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.client import Client
 from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, NO_CERT, PEERS_VARIABLE
@@ -44,9 +44,8 @@ class Application:
         source = click.get_current_context().find_root().get_parameter_source("peers")
         options = invocation.client_options()
         blocking.Client(**options)  # reports bad options before the application does
-        self._has_default_peers = source is ParameterSource.DEFAULT
-        if self._has_default_peers:
-            default_peers.offer(options["peers"])
+        self._default = DefaultPeers(source is ParameterSource.DEFAULT)
+        self._first_peers = os.environ[PEERS_VARIABLE] = options["peers"]
         flags = {
             PEERS_VARIABLE: options["peers"] if source is ParameterSource.COMMANDLINE else None,
             CERT_VARIABLE: options["cert"],
@@ -54,7 +53,7 @@ class Application:
         }
         self._flags = {variable: value for variable, value in flags.items() if value is not None}
         os.environ.update(self._flags)  # for the application's own clients
-        found = load(target)
+        found = self.load(target)
         known = self._by_name(found) if isinstance(found, Mapping) else dict.fromkeys(names, found)
         if not known:
             raise ValueError("Missing argument QUEUE.")
@@ -69,20 +68,47 @@ class Application:
             raise ValueError(f"{target} has plain and async handlers: run a worker for each kind")
         self._is_async = any(kinds)
 
+    def load(self, target: str) -> object:
+        """Import ``MODULE:NAME``. If the module's own code fails, print its traceback."""
+        module, _, name = target.partition(":")
+        if not name or not all(module.split(".")) or module.endswith(".py") or "/" in module:
+            raise ValueError(f"{excerpt(target)} is not MODULE:NAME, such as shop.tasks:send")
+        if (directory := os.path.realpath(".")) not in sys.path[:1]:
+            sys.path.insert(0, directory)
+        try:
+            with self._default.replaceable():
+                __import__(module)  # `import_module` would add importlib to the traceback
+        except (Exception, SystemExit) as error:
+            if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+                raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
+            if self._default.was_missed and self._default.is_replaceable:
+                self._default.is_replaceable = False
+                return self.load(target)  # the module may insist on the variable
+            traceback.print_exc()
+            raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
+        try:
+            return attrgetter(name)(sys.modules[module])
+        except AttributeError:
+            raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
+
     def choose_cluster(self) -> None:
         """Make the client of the named queues. Call this after all imports, and before `queue`."""
-        default_peers.export()
         if PEERS_VARIABLE not in self._flags:
             self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
-        if self._has_default_peers:
-            default_peers.check_same_cluster(self._invocation.peers)
         if self._invocation.cert == "":
             self._invocation.cert = NO_CERT
         options = self._invocation.client_options()
         self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
 
     def warn_of_overwritten_flags(self) -> None:
-        """Log each variable that the imports have changed after a flag had set it."""
+        """Log each variable that the imports have changed after a flag or a client had used it."""
+        if self._default.was_read and self._invocation.peers != self._first_peers:
+            write_record(
+                f"the application has read the default {PEERS_VARIABLE}={self._first_peers}, and "
+                f"then set it to {self._invocation.peers}, so its first clients may use another "
+                "cluster: load the settings first, or pass --peers",
+                None,
+            )
         for variable, value in self._flags.items():
             if os.environ.get(variable, "") != value:
                 write_record(
@@ -136,29 +162,6 @@ class Application:
                 self._objects[name] = key
             named[name] = handle
         return named
-
-
-def load(target: str) -> object:
-    """Import ``MODULE:NAME``. If the module's own code fails, print its traceback."""
-    module, _, name = target.partition(":")
-    if not name or not all(module.split(".")) or module.endswith(".py") or "/" in module:
-        raise ValueError(f"{excerpt(target)} is not MODULE:NAME, such as shop.tasks:send")
-    if (directory := os.path.realpath(".")) not in sys.path[:1]:
-        sys.path.insert(0, directory)
-    try:
-        with default_peers.instead_of_key_error():
-            __import__(module)  # unlike `import_module`, it keeps importlib out of the traceback
-    except (Exception, SystemExit) as error:
-        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-            raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-        if default_peers.may_cure(error) and default_peers.export():
-            return load(target)  # the module sets no cluster, and reads the variable itself
-        traceback.print_exc()
-        raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
-    try:
-        return attrgetter(name)(sys.modules[module])
-    except AttributeError:
-        raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
 
 
 def _checked_handler(queue: str, handle: Any) -> Handler:

@@ -130,7 +130,7 @@ def work(
     if owns_process := command_line.has("queue", "work"):
         command_line.leave_pid_1()
 
-    from kvtwist.cli.queues.application import Application, load
+    from kvtwist.cli.queues.application import Application
     from kvtwist.cli.run import report
     from kvtwist.workers import options, plan, process
     from kvtwist.workers.group import WorkerFailed
@@ -152,8 +152,8 @@ def work(
                 application = Application(invocation, handler, names, prefix)
                 slots = options.parse_concurrency(concurrency, application.handlers)
                 limits = options.parse_timeouts(job_timeout, application.handlers)
-                given["job_scope"] = None if job_scope is None else load(job_scope)
-                entries = [] if schedules is None else load(schedules)
+                given["job_scope"] = None if job_scope is None else application.load(job_scope)
+                entries = [] if schedules is None else application.load(schedules)
                 application.choose_cluster()
                 consumers = [
                     plan.checked_consumer(

@@ -110,31 +110,32 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(self.peers_after(source, "--peers=:3"), [3, 2])
 
     def test_an_import_that_sets_no_cluster_gets_the_default(self):
-        for peers in ("", "os.getenv('KVTWIST_PEERS')", "os.environ['KVTWIST_PEERS']"):
-            source = f"del os.environ['ONCE']; kv = Client({peers})"
-            self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
-
-    def test_an_import_that_fails_without_the_variable_gets_the_default(self):
         for peers in (
+            "",
+            "os.environ['KVTWIST_PEERS']",
+            "os.getenv('KVTWIST_PEERS', ':2')",
             "os.getenv('KVTWIST_PEERS').split(',')",
             "{k.lower(): v for k, v in os.environ.items()}['kvtwist_peers']",
         ):
-            self.assertEqual(self.peers_after(f"kv = Client({peers})"), [8001, 8001])
+            source = f"del os.environ['ONCE']; kv = Client({peers})"
+            self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
 
-    def test_an_import_can_tell_that_the_user_has_named_no_cluster(self):
+    def test_an_import_that_insists_on_the_variable_gets_the_default(self):
+        source = "assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
+        self.assertEqual(self.peers_after(source), [8001, 8001])
+
+    def test_the_first_setting_of_a_missing_variable_wins(self):
         kind = type(os.environ)
-        for given in ("os.getenv(name)", "name in os.environ", "os.environ.pop(name, None)"):
-            source = f"name = 'KVTWIST_PEERS'; os.environ[name] = ({given}) or ':2'; kv = Client()"
-            self.assertEqual(self.peers_after(source), [2, 2])
+        line = "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':{}'\n".format
+        with self.assertNoLogs("kvtwist"):
+            self.assertEqual(self.peers_after(f"{line(2)}{line(3)}kv = Client()"), [2, 2])
         self.assertIs(type(os.environ), kind)
 
-    def test_an_import_cannot_take_the_default_and_then_set_another_cluster(self):
-        for peers in ("", "os.environ['KVTWIST_PEERS']", "os.getenv('KVTWIST_PEERS').split()"):
-            source = f"kv = Client({peers}); os.environ['KVTWIST_PEERS'] = "
-            self.write_shop(source + "':2'")
-            self.assert_refused("shop:handle q", "load the settings first, or pass --peers")
-            for same in ("':2,:8001'", "':2,localhost:8001'"):
-                self.assertEqual(self.peers_after(source + same), [2, 8001])
+    def test_an_import_that_takes_the_default_and_sets_another_cluster_causes_a_warning(self):
+        source = "kv = Client(); os.environ['KVTWIST_PEERS'] = ':2'"
+        with self.assertLogs("kvtwist") as logs:
+            self.assertEqual(self.peers_after(source), [2, 8001])
+        self.assertIn("load the settings first, or pass --peers", logs.output[0])
 
     def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
         for flag in ("peers=:3", "cert=", "cluster-id="):
