@@ -104,6 +104,9 @@ def draw(seed: int) -> Plan:
         plain=choice((0.0, 0.0, 0.1)),
         recipes=recipes if "queue" in recipes else recipes + choice(((), *[("schedules",)] * 2)),
     )
+    # A rival takes a job only if a fault outlasts its claim, which is rare in other plans.
+    if recipes == ("queue",) and workers and choice((False, True)):
+        return plan._replace(ttl_seconds=1.0, working=PROGRAMS, lengths=(0, 1, 1), chaos_seconds=16)
     # Steps of all clocks call for `unschedule`, which forgets the previous job.
     if {"queue", "schedules"} & {*plan.recipes} or plan.clock_steps == "nodes":
         return plan

@@ -41,6 +41,7 @@ from tests.simulation.recipes.schedules import observe_schedules
 from tests.simulation.results import Failure, Report
 
 ADDRESSES = tuple(Address(f"127.0.0.{number + 1}", 8001) for number in range(NODES))
+DEAD_LETTERS = ("dead letter: the claim has expired", "is interrupted, and becomes a dead letter")
 RUN_SECONDS_MAX = 1200.0
 TICK_SECONDS = 0.25
 
@@ -265,7 +266,7 @@ class Simulation(Scenario):
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
             text = eventAsText(event, includeTimestamp=False)
             # Faults can use up the attempts of a job. `only_own_faults_bury` judges that.
-            if "log_failure" in event or "becomes a dead letter" not in text:
+            if "log_failure" in event or not any(each in text for each in DEAD_LETTERS):
                 self.note("error", "the log", text)
 
     def _plant(self, patch: Patch) -> None:
