@@ -25,6 +25,7 @@ class Plan(NamedTuple):
     :ivar interrupted: the share of those whose block is always cancelled, as by a time limit.
     :ivar plain: the share of the puts that add a few jobs whose handlers just return.
     :ivar only_fault: hits only the programs with workers, for a hunt.
+    :ivar freezes_seconds: for so long before the other faults, only programs with workers freeze.
     :ivar outage_seconds: all nodes are down for so long at the end of the faults.
     :ivar node_error_seconds: the wall clock of one simulated node is so far ahead.
     :ivar clock_steps: whose wall clocks step: those of the ``programs``, and also that of one
@@ -64,6 +65,7 @@ class Plan(NamedTuple):
     strict_attempts: bool | None = False
     interrupted: float = 0.0
     plain: float = 0.0
+    freezes_seconds: float = 0.0
 
 
 def draw(seed: int) -> Plan:
@@ -104,9 +106,12 @@ def draw(seed: int) -> Plan:
         plain=choice((0.0, 0.0, 0.1)),
         recipes=recipes if "queue" in recipes else recipes + choice(((), *[("schedules",)] * 2)),
     )
-    # A rival takes a job only if a fault outlasts its claim, which is rare in other plans.
+    # A `take` block loses its job only if it outlives its claim, while the cluster and another
+    # worker are healthy. Mixed faults almost never cause that.
     if recipes == ("queue",) and workers and choice((False, True)):
-        return plan._replace(ttl_seconds=1.0, working=PROGRAMS, lengths=(0, 1, 1), chaos_seconds=16)
+        return plan._replace(
+            freezes_seconds=8.0, ttl_seconds=1.0, working=PROGRAMS, lengths=(0, 1, 1)
+        )
     # Steps of all clocks call for `unschedule`, which forgets the previous job.
     if {"queue", "schedules"} & {*plan.recipes} or plan.clock_steps == "nodes":
         return plan

@@ -68,7 +68,8 @@ class Scenario:
         raise TimeoutError("the cluster's version does not rise")
 
     async def play(self, kv: Any) -> None:
-        await self._make_faults()
+        await self._make_faults(self.plan.freezes_seconds, "freeze")
+        await self._make_faults(self.plan.chaos_seconds, self.plan.only_fault)
         if self.plan.outage_seconds:
             starts = [self.kill("node", number) for number in range(NODES)]
             await self.sleep(self.plan.outage_seconds)
@@ -105,15 +106,15 @@ class Scenario:
                 return
         raise TimeoutError("the cluster does not recover")
 
-    async def _make_faults(self) -> None:
+    async def _make_faults(self, total_seconds: float, only_fault: str) -> None:
         random, plan = self.random, self.plan
         targets = [("node", each) for each in range(NODES)]
         targets += [("program", each) for each in range(PROGRAMS)] * 2
-        if plan.only_fault:
+        if only_fault:
             targets = [("program", each) for each in range(plan.working)]
         lasting: dict[tuple[str, int], tuple[float, Mend]] = {}
         seconds = 0.0
-        while seconds < plan.chaos_seconds:
+        while seconds < total_seconds:
             pause_seconds = random.uniform(0, self.pause_seconds_max)
             await self.sleep(pause_seconds)
             seconds += pause_seconds
@@ -122,7 +123,7 @@ class Scenario:
             self._restart_poisoned()
             if random.random() < 0.5 and (target := random.choice(targets)) not in lasting:
                 faults = self.faults + ("stop",) * (target[0] == "program")
-                fault = plan.only_fault or random.choice(faults)
+                fault = only_fault or random.choice(faults)
                 self.note(f"{fault} {target[0]}", str(target[1]))
                 end_seconds = seconds + random.uniform(0, 2 * plan.ttl_seconds)
                 lasting[target] = end_seconds, getattr(self, fault)(*target)
