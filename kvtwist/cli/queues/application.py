@@ -81,7 +81,7 @@ class Application:
         except (Exception, SystemExit) as error:
             if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
                 raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-            if self._default.was_missed and self._default.is_replaceable:
+            if self._default.seems_unset:
                 self._default.is_replaceable = False
                 return self.load(target)  # the module may insist on the variable
             traceback.print_exc()
@@ -100,8 +100,14 @@ class Application:
         options = self._invocation.client_options()
         self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
 
-    def warn_of_overwritten_flags(self) -> None:
-        """Log each variable that the imports have changed after a flag or a client had used it."""
+    def warn_of_conflicting_settings(self) -> None:
+        """Log where the application's own clients may have other settings than the worker."""
+        if self._default.seems_unset:
+            write_record(
+                f"the application has found {PEERS_VARIABLE} unset, so its own clients may not use "
+                f"the worker's default {self._first_peers}: set the variable, or pass --peers",
+                None,
+            )
         if self._default.was_read and self._invocation.peers != self._first_peers:
             write_record(
                 f"the application has read the default {PEERS_VARIABLE}={self._first_peers}, and "

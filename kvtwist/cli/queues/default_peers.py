@@ -17,23 +17,37 @@ from kvtwist.client.client import PEERS_VARIABLE
 class DefaultPeers:
     """What the application's imports have done with the default.
 
-    :ivar is_replaceable: whether the variable still contains the default.
-    :ivar was_missed: whether ``in`` has reported the default as missing.
-    :ivar was_read: whether ``get`` has returned the default, as it does for ``Client()``.
+    :ivar is_replaceable: whether ``in`` and ``setdefault`` treat the variable as missing.
+    :ivar was_read: whether an import has looked the default up by name, as ``Client()`` does.
     """
 
     def __init__(self, is_default: bool) -> None:
         self.is_replaceable = is_default
-        self.was_missed = self.was_read = False
+        self.was_read = self._was_tested = self._is_copying = False
+
+    @property
+    def seems_unset(self) -> bool:
+        """Whether ``in`` has reported the variable as missing, and no import has set it since."""
+        return self._was_tested and self.is_replaceable
 
     @contextmanager
     def replaceable(self) -> Iterator[None]:
         """In this block, code that sets only missing variables can set ``KVTWIST_PEERS``."""
-        environ, peers = os.environ, self
+        environ = os.environ
         original: Any = type(environ)
-        if not self.is_replaceable or original is dict:  # a test has replaced it
+        if not self.is_replaceable or original is dict:  # a test has replaced `os.environ`
             yield
             return
+
+        # Unlike a new object, this also reaches modules that have run `from os import environ`.
+        environ.__class__ = self._environ_class(original)
+        try:
+            yield
+        finally:
+            environ.__class__ = original
+
+    def _environ_class(self, original: Any) -> Any:
+        peers = self
 
         def is_default(key: object) -> bool:
             return key == PEERS_VARIABLE and peers.is_replaceable
@@ -44,8 +58,19 @@ class DefaultPeers:
                 peers.is_replaceable &= key != PEERS_VARIABLE
 
             def __contains__(self, key: object) -> bool:
-                peers.was_missed |= is_default(key)
+                peers._was_tested |= is_default(key)
                 return not is_default(key) and bool(super().__contains__(key))
+
+            # A copy, as `load_dotenv()` makes, lists the names and then looks each up once.
+            def __iter__(self) -> Any:
+                peers._is_copying = True
+                return super().__iter__()
+
+            def __getitem__(self, key: str) -> object:
+                if is_default(key):
+                    peers.was_read |= not peers._is_copying
+                    peers._is_copying = False
+                return super().__getitem__(key)
 
             def get(self, key: str, default: object = None) -> object:
                 peers.was_read |= is_default(key)
@@ -56,9 +81,4 @@ class DefaultPeers:
                     self[key] = value
                 return self[key]
 
-        # Unlike a new object, this also reaches modules that have run `from os import environ`.
-        environ.__class__ = Environ
-        try:
-            yield
-        finally:
-            environ.__class__ = original
+        return Environ

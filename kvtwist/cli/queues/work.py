@@ -172,7 +172,7 @@ def work(
                 application.check_prefixes()
         process.configure_logging()
         if not command_line.CHILD:
-            application.warn_of_overwritten_flags()
+            application.warn_of_conflicting_settings()
         process.warn_of_commas(names)
         process.serve(consumers, repeated)
     except KvtwistError as error:

@@ -132,10 +132,25 @@ class ArgumentTests(SynchronousTestCase):
         self.assertIs(type(os.environ), kind)
 
     def test_an_import_that_takes_the_default_and_sets_another_cluster_causes_a_warning(self):
-        source = "kv = Client(); os.environ['KVTWIST_PEERS'] = ':2'"
+        for peers in ("", "os.environ['KVTWIST_PEERS']"):
+            source = f"kv = Client({peers}); os.environ['KVTWIST_PEERS'] = ':2'"
+            with self.assertLogs("kvtwist") as logs:
+                self.assertEqual(self.peers_after(source), [2, 8001])
+            self.assertIn("load the settings first, or pass --peers", logs.output[0])
+
+    def test_a_copy_of_the_environment_causes_no_warning(self):
+        """python-dotenv makes one before it sets the variables."""
+        for copy in ("dict(os.environ)", "[*os.environ.items()]"):
+            source = f"{copy}; os.environ['KVTWIST_PEERS'] = ':2'; kv = Client()"
+            with self.assertNoLogs("kvtwist"):
+                self.assertEqual(self.peers_after(source), [2, 2])
+
+    def test_an_import_that_uses_a_fallback_without_setting_it_causes_a_warning(self):
+        """python-decouple reads ``.env`` in this way."""
+        source = "kv = Client(None if 'KVTWIST_PEERS' in os.environ else ':2')"
         with self.assertLogs("kvtwist") as logs:
-            self.assertEqual(self.peers_after(source), [2, 8001])
-        self.assertIn("load the settings first, or pass --peers", logs.output[0])
+            self.assertEqual(self.peers_after(source), [8001, 2])
+        self.assertIn("set the variable, or pass --peers", logs.output[0])
 
     def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
         for flag in ("peers=:3", "cert=", "cluster-id="):
