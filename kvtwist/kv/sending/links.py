@@ -35,6 +35,7 @@ from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.link import Link
+from kvtwist.wire.connection.ping_schedule import PingsOnDemand
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.tunnel_endpoint import TunnelEndpoint
 from kvtwist.wire.connection.write_batch import WriteBatch
@@ -71,7 +72,7 @@ class Links:
     :ivar on_call: the program's hook (`kvtwist.kv.sending.tracing`).
     :ivar on_open: called when a connection has opened, before its first request.
     :ivar on_ping: called about once a second for each connection.
-    :ivar check_calls: called with a link at each of its pings, and often while it is silent.
+    :ivar check_calls: called with each link about once a second, and often while it is silent.
     :ivar why_stopped: the reason, for errors.
     """
 
@@ -169,6 +170,7 @@ class Links:
             tls=self._tls,
             on_ping=self._pinged,
             on_silence=lambda link: self.check_calls(link),
+            schedule=PingsOnDemand,
             **options,
         )
         link.on_change(self._link_changed)

@@ -1,7 +1,8 @@
 """Owns the client's partition map, which any node can send. Its epoch never goes back.
 
 An old map costs one more hop, and never gives a wrong answer. An idle client follows, too: it asks
-for the epoch once a second. So it knows the new members before the last of the old ones has left.
+for the epoch every few seconds, and once a second while the cluster changes. So it knows the new
+members before the last of the old ones has left.
 
 All callers share one request, and have no timers. A new client may have thousands of them at once,
 which would keep it busy until all had timed out.
@@ -34,6 +35,12 @@ LOOK_SECONDS: Final = 1.0
 BLIND_LOOK_SECONDS: Final = 10.0
 """The same without a reason, if nodes are too old to tell their epoch."""
 FETCH_SECONDS_MAX: Final = 2.0
+POLL_SECONDS: Final = 4.0
+"""The time between two requests for the epoch while the cluster is stable."""
+BUSY_POLL_SECONDS: Final = 15.0
+"""The same if all nodes are overloaded."""
+UNSTABLE_SECONDS: Final = 10.0
+"""After a new epoch or a lost connection, the client polls every `LOOK_SECONDS` for so long."""
 
 
 class Maps:
@@ -52,6 +59,8 @@ class Maps:
         self._trouble: KvtwistError | None = None
         self._unanswered = 0
         self._next_look_seconds = self._next_poll_seconds = 0.0
+        self._polled_at = self._unstable_until = -inf
+        self._heard: set[Link] = set()
         self.choice = ClusterChoice(links, lambda: self._callers[0][0] if self._callers else inf)
         links.on_ping = self._poll
 
@@ -97,6 +106,8 @@ class Maps:
         links, found = self._links, with_aliases(found)
         known = links.followed or found
         is_same = found.cluster_id == known.cluster_id
+        if found.epoch > known.epoch:
+            self._unstable_until = self._seconds() + UNSTABLE_SECONDS
         if is_same and found.epoch < known.epoch and (self.current or links.reaches_a_member):
             found = known
         if self.current is None and not self.is_awaited:  # the first call may find another cluster
@@ -151,8 +162,17 @@ class Maps:
         self._next_poll_seconds = now + LOOK_SECONDS * 0.9  # pings are not exact
         links.drop_unused()
         links.redial_misled()
-        asking = links.draw(connected).call(commands.GetEpoch, {}, LOOK_SECONDS)
-        asking.addCallbacks(self._epoch_told, self._epoch_not_told).addErrback(log_if_bug)
+        before, self._heard = self._heard, {each for each in connected if not each.is_quiet}
+        if before - self._heard or not links.reaches_a_member:
+            self._unstable_until = now + UNSTABLE_SECONDS
+        unloaded = [each for each in connected if not each.is_busy]
+        stable_seconds = POLL_SECONDS if unloaded else BUSY_POLL_SECONDS
+        unstable_seconds = LOOK_SECONDS if unloaded else POLL_SECONDS
+        seconds = unstable_seconds if now < self._unstable_until else stable_seconds
+        if now - self._polled_at > seconds - LOOK_SECONDS / 2:
+            self._polled_at = now
+            asking = links.draw(unloaded or connected).call(commands.GetEpoch, {}, LOOK_SECONDS)
+            asking.addCallbacks(self._epoch_told, self._epoch_not_told).addErrback(log_if_bug)
 
     def _epoch_told(self, answer: Values) -> None:
         links = self._links

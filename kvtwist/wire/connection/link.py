@@ -48,6 +48,7 @@ from kvtwist.wire.commands import Hello, Ping
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
+from kvtwist.wire.connection.ping_schedule import RegularPings
 from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
 from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.silence import Silence
@@ -96,8 +97,9 @@ class Link:
     :param tls: the certificate of this process; ``None`` to connect without TLS.
     :param ticker: the timer for pings, if several links share one. It has the interval of *times*.
     :param make_endpoint: for a link that does not dial *address* itself. The endpoint adds TLS.
-    :param on_ping: called after each regular ping was sent.
+    :param on_ping: called in each ping interval, even without a ping, and when `is_quiet` changes.
     :param on_silence: called again and again while `silence` is noted.
+    :param schedule: decides when to ping.
 
     :ivar connection: the connection, from the end of its handshake until it is lost.
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
@@ -109,7 +111,7 @@ class Link:
     :ivar was_accepted: whether a TCP connection to *address* was ever made.
     :ivar is_mute: whether the last attempt has ended because `Hello` got no answer in time.
     :ivar is_turned_away: whether the node was at a limit of connections in the last attempt.
-    :ivar is_quiet: whether nothing came between the last two pings. It stays without a connection.
+    :ivar is_quiet: whether nothing came for an interval after a ping. It outlasts the connection.
     """
 
     def __init__(
@@ -128,6 +130,7 @@ class Link:
         make_endpoint: Callable[[Dialer], IStreamClientEndpoint] | None = None,
         on_ping: Callable[[Link], None] = lambda _: None,
         on_silence: Callable[[Link], None] | None = None,
+        schedule: type[RegularPings] = RegularPings,
     ) -> None:
         self.address = address
         self.connection: Connection | None = None
@@ -147,7 +150,9 @@ class Link:
         self._make_handshake = make_handshake
         self._check_peer = check_peer
         self._times = times
-        self._ticker = ticker or SharedTicker(reactor, times.ping_interval_seconds, write_batch)
+        self._schedule = schedule
+        tick_seconds = times.ping_interval_seconds / schedule.ticks_per_interval
+        self._ticker = ticker or SharedTicker(reactor, tick_seconds, write_batch)
         self._failures = 0
         self._random = random
         self._waiting_for_attempt: Waiters[None] = Waiters()
@@ -342,21 +347,23 @@ class Link:
     # -- watch --------------------------------------------------------------------------------
 
     def _watch(self, connection: Connection) -> None:
-        ping = partial(self._ping, connection, _Unheard())
+        ping = partial(self._ping, connection, self._schedule(connection, self._seconds))
         connection.when_lost(lambda _: self._ticker.remove(ping))
         self._ticker.add(ping)
 
-    def _ping(self, connection: Connection, pings: _Unheard) -> None:
-        unheard = pings.count(connection.reads)
-        self.is_quiet = unheard > 0
-        if unheard == 1 and is_name(self.address.host):
+    def _ping(self, connection: Connection, pings: RegularPings) -> None:
+        unheard = pings.tick()
+        was_quiet, self.is_quiet = self.is_quiet, unheard > 0
+        if self.is_quiet and not was_quiet and is_name(self.address.host):
             # The peer may have moved, and the lookup may take as long as this wait.
             Names.of(self._reactor).refresh(self._reactor, self.address.host)
         if unheard >= self._times.pings_unheard_max:
             connection.disconnect("it does not answer any more")
-        else:
+            return
+        if pings.has_interval_ended or self.is_quiet != was_quiet:
+            self._on_ping(self)  # first, because a request from there can save the ping
+        if pings.take_ping(needs_answer=self.silence.is_noted or not self.round_trips):
             self._send_ping()
-            self._on_ping(self)
 
     def _send_ping(self) -> None:
         timeout_seconds = self._times.pings_unheard_max * self._times.ping_interval_seconds
@@ -395,20 +402,6 @@ class _PingCall(Call):
     """Needs no room: if a full connection sent no pings, its peer would seem dead."""
 
     may_be_parked = True
-
-
-class _Unheard:
-    """Counts the pings since the peer has last sent something."""
-
-    def __init__(self) -> None:
-        self._reads = -1
-        self._pings = 0
-
-    def count(self, reads: int) -> int:
-        """How many pings were sent since then. Call it exactly once before each ping."""
-        self._pings = self._pings + 1 if reads == self._reads else 0
-        self._reads = reads
-        return self._pings
 
 
 class _QuietClientService(ClientService):

@@ -1,0 +1,100 @@
+"""Decides when a link pings its peer, and counts the pings that the peer has not answered.
+
+A node pings its few peers regularly. Thousands of clients would keep a node busy that way, so a
+client pings on demand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvtwist.wire.connection.connection import Connection
+
+KEEPALIVE_SECONDS: Final = 3.75
+"""A client pings at the first tick after it has sent nothing for so long, which is within 4.25 s.
+Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``."""
+BUSY_EXTRA_TICKS: Final = 2
+"""An overloaded node answers late, and pings would add to its load."""
+
+
+class RegularPings:
+    """Pings one connection in every interval. At each tick, call `tick` and then `take_ping`."""
+
+    ticks_per_interval = 1
+
+    def __init__(self, connection: Connection, seconds: Callable[[], float]) -> None:
+        self._connection = connection
+        self._seconds = seconds
+        self._reads = connection.reads
+        self._ticks = 0
+        self._has_heard = False
+        self._first_unheard_tick: int | None = None
+
+    @property
+    def has_interval_ended(self) -> bool:
+        return self._ticks % self.ticks_per_interval == 0
+
+    def tick(self) -> int:
+        """Return for how many whole intervals the peer has sent nothing despite a ping."""
+        self._ticks += 1
+        before, self._reads = self._reads, self._connection.reads
+        self._has_heard = self._reads != before
+        if self._has_heard:
+            self._first_unheard_tick = None
+        if self._first_unheard_tick is None:
+            return 0
+        return (self._ticks - self._first_unheard_tick) // self.ticks_per_interval
+
+    def take_ping(self, needs_answer: bool) -> bool:
+        """Return whether the link must send a ping now.
+
+        :param needs_answer: whether the link wants to hear from the peer even without a call.
+        """
+        if self._first_unheard_tick is not None:
+            return (self._ticks - self._first_unheard_tick) % self.ticks_per_interval == 0
+        if is_due := self._is_due(needs_answer):
+            self._first_unheard_tick = self._ticks
+        return is_due
+
+    def _is_due(self, needs_answer: bool) -> bool:
+        return True
+
+
+class PingsOnDemand(RegularPings):
+    """Pings only if calls wait while nothing arrives, or to keep an idle connection open.
+
+    With two ticks in an interval, a node that freezes during a call still gets its ping within one
+    interval, and no read has to look at the clock.
+    """
+
+    ticks_per_interval = 2
+
+    def __init__(self, connection: Connection, seconds: Callable[[], float]) -> None:
+        super().__init__(connection, seconds)
+        self._sent_at = self._ticked_at = seconds()
+        self._waiting_ticks = 0  # in a row, with calls in flight and no read between them
+
+    def take_ping(self, needs_answer: bool) -> bool:
+        if is_due := super().take_ping(needs_answer):
+            self._sent_at = self._seconds()
+        return is_due
+
+    def _is_due(self, needs_answer: bool) -> bool:
+        in_flight, now = self._connection.calls_in_flight, self._seconds()
+        calls = in_flight.all()
+        # A read alone does not show that the node hears the client: it may be a slow download.
+        if self._has_heard and not self._waiting_ticks:
+            self._sent_at = max(self._sent_at, self._ticked_at)
+        if calls:
+            self._sent_at = max(self._sent_at, calls[-1].deadline - calls[-1].timeout_seconds)
+        self._ticked_at = now
+        self._waiting_ticks = 0 if not calls else 1 if self._has_heard else self._waiting_ticks + 1
+        ticks_max = self.ticks_per_interval
+        if in_flight.is_peer_busy and not any(each.may_be_parked for each in calls):
+            ticks_max += BUSY_EXTRA_TICKS
+        return (
+            self._waiting_ticks >= ticks_max
+            or now - self._sent_at >= KEEPALIVE_SECONDS
+            or (needs_answer and self.has_interval_ended)
+        )
