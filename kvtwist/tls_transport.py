@@ -37,6 +37,8 @@ class TlsTransport(Protocol):
     :param on_made: called with that protocol after its ``connectionMade``.
     :param on_failed: called if the connection ends without a protocol. It gets the reason, or
         ``None`` if the other end has closed the connection.
+
+    :ivar has_heard: whether the other end has sent anything.
     """
 
     transport: Any
@@ -61,7 +63,7 @@ class TlsTransport(Protocol):
         self._on_failed = on_failed
         self._protocol: Any = None
         self._trouble: HelloRefused | None = None
-        self._is_closing = False
+        self._is_closing = self.has_heard = False
 
     # -- the protocol of a TCP transport --------------------------------------------------------
 
@@ -75,6 +77,7 @@ class TlsTransport(Protocol):
             return
         self._arrived.write(data)
         if self._protocol is None:
+            self.has_heard = True
             self._continue_handshake()
             if self._protocol is None:
                 return

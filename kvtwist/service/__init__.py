@@ -285,7 +285,9 @@ class Node(Service):
         factory = (
             PlainPort(self._accept)
             if self._tls is None
-            else SecurePort(self._reactor, self._tls, self._accept, self._on_refused)
+            else SecurePort(
+                self._reactor, self._tls, self._accept, self._on_refused, self._free_connections
+            )
         )
         self._port = listen(self._reactor, self._config.listen, factory, "--addr")
 
@@ -293,6 +295,9 @@ class Node(Service):
         """Pass a connection on to the server, which does not exist yet when the node starts to
         listen."""
         return self.server.buildProtocol(address, principal) if self._has_parts else None
+
+    def _free_connections(self) -> int:
+        return self.server.free_connections() if self._has_parts else 0
 
     def _on_refused(self, host: str, why: str) -> None:
         if self._has_parts and self.running:

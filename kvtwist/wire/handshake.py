@@ -9,7 +9,7 @@ an older release.
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 from kvtwist.core.text import printable
@@ -45,7 +45,8 @@ class Handshake:
 
     def arguments(self) -> dict[str, Any]:
         optional = ("lineages", "revoked", "library")
-        return asdict(self) | {name: getattr(self, name) or None for name in optional}
+        values = {name: getattr(self, name) for name in self.__dataclass_fields__}
+        return values | {name: values[name] or None for name in optional}
 
     def answer(self) -> dict[str, Any]:
         return self.arguments() | {"expected_identity": "", "auth": b""}

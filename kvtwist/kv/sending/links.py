@@ -34,7 +34,7 @@ from kvtwist.kv.sending.freezes import Freezes
 from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.connection.link import Link, LinkTimes
 from kvtwist.wire.connection.ping_schedule import PingsOnDemand
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.tunnel_endpoint import TunnelEndpoint
@@ -44,6 +44,8 @@ from kvtwist.wire.tls import Tls
 
 LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX))
 """A client reads the largest values that any node can be configured to accept."""
+TIMES = LinkTimes(hello_retry_factor=3.0)
+"""Clients that all give up on a slow node and dial again would keep it busy."""
 
 INHERITED = "this client belongs to the parent process: make one after the fork"
 
@@ -165,6 +167,7 @@ class Links:
             self._make_handshake,
             self._random,
             self.timeouts,
+            times=TIMES,
             limits=LIMITS,
             write_batch=self._write_batch,
             tls=self._tls,

@@ -35,6 +35,8 @@ LOOK_SECONDS: Final = 1.0
 BLIND_LOOK_SECONDS: Final = 10.0
 """The same without a reason, if nodes are too old to tell their epoch."""
 FETCH_SECONDS_MAX: Final = 2.0
+HELLOS_PER_MAP: Final = 3
+"""The first map may take longer by so many times the duration of the connection's `Hello`."""
 POLL_SECONDS: Final = 4.0
 """The time between two requests for the epoch while the cluster is stable."""
 BUSY_POLL_SECONDS: Final = 15.0
@@ -89,12 +91,15 @@ class Maps:
     async def ask(self, link: Link) -> PartitionMap:
         """The map of the node at *link*, however old."""
         seconds = attempt_seconds(self._unanswered, FETCH_SECONDS_MAX)
+        if self.current is None:  # many other clients may be starting too
+            seconds += HELLOS_PER_MAP * link.hello_seconds
+        is_direct = link.handshake is not None and link.handshake.address == str(link.address)
         try:
             found = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
         except OutcomeUnknown as error:
             self._unanswered += 1
-            if self.current is None and self.is_awaited:  # a load balancer may choose better
-                link.disconnect("it did not answer")
+            if self.current is None and self.is_awaited and not is_direct:
+                link.disconnect("it did not answer")  # a load balancer may choose better
             elif isinstance(error, NoAnswer):
                 link.silence.note()
             raise NotSent(f"{link.address} did not send its partition map: {error}") from error

@@ -107,6 +107,10 @@ class Admission:
             del self._per_address[address]
 
     @property
+    def free_places(self) -> int:
+        return max(0, self.limits.connections_max - self._taken)
+
+    @property
     def _taken(self) -> int:
         return len(self.addresses) + len(self._tunnels)
 

@@ -109,6 +109,10 @@ class Server(Factory):
         connection.when_lost(lambda _: self._connection_lost(connection, host))
         return connection
 
+    def free_connections(self) -> int:
+        """Count the connections that the node could still accept."""
+        return self._admission.free_places
+
     def _report_memory(self, connection: Connection, host: str, held_bytes: int) -> None:
         """Report how many bytes *connection* holds.
 

@@ -79,6 +79,8 @@ class LinkTimes:
     reconnect_max_seconds: float = 1.0
     ping_interval_seconds: float = 1.0
     pings_unheard_max: int = 4
+    hello_retry_factor: float = 1.0
+    """After a `Hello` has timed out, the timeout of the next is so many times the usual one."""
 
 
 DEFAULT_TIMES = LinkTimes()
@@ -105,6 +107,7 @@ class Link:
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar round_trips: the seconds of the last few pings, also of earlier connections.
+    :ivar hello_seconds: how long the last `Hello` with an answer has taken.
     :ivar is_first_attempt: whether the first attempt has not ended yet.
     :ivar is_resolving: whether no attempt has got past the lookup of the name yet.
     :ivar was_connected: whether it has ever had a connection, with or without a handshake.
@@ -142,6 +145,7 @@ class Link:
         self.is_resolving = is_name(address.host)
         self.was_connected = self.was_accepted = self.is_turned_away = self.is_mute = False
         self.is_quiet = False
+        self.hello_seconds = 0.0
         self._on_ping = on_ping
         self.round_trips: deque[float] = deque(maxlen=8)
         self._reactor = reactor
@@ -299,11 +303,15 @@ class Link:
         connection.when_down(lambda reason: self._lost(connection, reason))
         ends: list[Failure | None] = []
         connection.when_down(ends.append)
-        hello = connection.call(Hello, mine.arguments(), self._times.hello_timeout_seconds)
-        hello.addCallback(self._handshake_done, mine, connection)
+        factor = self._times.hello_retry_factor if self.is_mute else 1.0
+        hello = connection.call(Hello, mine.arguments(), factor * self._times.hello_timeout_seconds)
+        hello.addCallback(self._handshake_done, mine, connection, self._seconds())
         hello.addErrback(self._handshake_failed, connection, ends)
 
-    def _handshake_done(self, answer: Arguments, mine: Handshake, connection: Connection) -> None:
+    def _handshake_done(
+        self, answer: Arguments, mine: Handshake, connection: Connection, began: float
+    ) -> None:
+        self.hello_seconds = self._seconds() - began
         theirs = Handshake.from_arguments(answer)
         if refusal := incompatibility(mine, theirs):
             raise refusal

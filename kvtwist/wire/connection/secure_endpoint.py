@@ -38,7 +38,9 @@ class SecureEndpoint:
         try:
             return await attempt.when_made.addTimeout(HANDSHAKE_SECONDS_MAX, self._reactor)
         except TimeoutError:
-            raise HelloRefused("no answer in the TLS handshake", reason="certificate") from None
+            raise HelloRefused(
+                "no answer in the TLS handshake: it is overloaded or frozen"
+            ) from None
         finally:
             if not attempt.is_made:
                 transport.abortConnection()
@@ -64,12 +66,17 @@ class _Attempt(Factory):
             self.is_made = True
             return self._factory.buildProtocol(addr)
 
-        return SecureTransport(
+        self._transport = SecureTransport(
             self._tls, NODE_HOST, make_protocol, self.when_made.callback, self._failed
         )
+        return self._transport
 
     def _failed(self, error: HelloRefused | None) -> None:
-        if error is None:
+        if error is None and self._transport.has_heard:
+            error = HelloRefused(
+                "it hung up in the TLS handshake: it has too many new connections, or is stopping"
+            )
+        elif error is None:
             error = HelloRefused(
                 "it hung up when TLS began: does it have a --cert? It may also be a busy node, or "
                 "a proxy with no node behind it"
