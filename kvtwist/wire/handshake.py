@@ -22,6 +22,8 @@ from kvtwist.wire.commands import PROTOCOL_VERSION
 TEXT_LENGTH_MAX = 260
 """Limit for each text, in characters. It is enough for the longest host name with a port."""
 FEATURES_MAX = 32
+RARE_PINGS = "rare-pings"
+"""With this feature, a node asks a client to double the time between its idle pings and polls."""
 
 _FRAGMENT_PAIRS_MAX = 32
 
@@ -83,6 +85,10 @@ class Handshake:
     def joins_fragments(self) -> bool:
         """Whether this end accepts large boxes in fragments."""
         return FRAGMENTS in self.features
+
+    @property
+    def wants_rare_pings(self) -> bool:
+        return RARE_PINGS in self.features
 
     @property
     def display_name(self) -> str:

@@ -39,8 +39,8 @@ HELLOS_PER_MAP: Final = 3
 """The first map may take longer by so many times the duration of the connection's `Hello`."""
 POLL_SECONDS: Final = 4.0
 """The time between two requests for the epoch while the cluster is stable."""
-BUSY_POLL_SECONDS: Final = 15.0
-"""The same if all nodes are overloaded."""
+RARE_POLL_SECONDS: Final = 8.0
+"""The same if a node wants rare pings, or all are overloaded. Replacing a member takes longer."""
 UNSTABLE_SECONDS: Final = 10.0
 """After a new epoch or a lost connection, the client polls every `LOOK_SECONDS` for so long."""
 
@@ -171,7 +171,8 @@ class Maps:
         if before - self._heard or not links.reaches_a_member:
             self._unstable_until = now + UNSTABLE_SECONDS
         unloaded = [each for each in connected if not each.is_busy]
-        stable_seconds = POLL_SECONDS if unloaded else BUSY_POLL_SECONDS
+        is_rare = any(each.handshake and each.handshake.wants_rare_pings for each in connected)
+        stable_seconds = RARE_POLL_SECONDS if is_rare or not unloaded else POLL_SECONDS
         unstable_seconds = LOOK_SECONDS if unloaded else POLL_SECONDS
         seconds = unstable_seconds if now < self._unstable_until else stable_seconds
         if now - self._polled_at > seconds - LOOK_SECONDS / 2:

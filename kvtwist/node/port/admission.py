@@ -27,6 +27,8 @@ from kvtwist.wire.connection.connection import Connection
 
 RESERVED_PER_MEMBER: Final = 8
 """Places for one member: its two links, and earlier connections that are not closed yet."""
+RARE_PINGS_CONNECTIONS_MIN: Final = 100
+RARE_PINGS_IDLE_SECONDS_MIN: Final = 15
 
 
 class Reached(NamedTuple):
@@ -105,6 +107,14 @@ class Admission:
         self._per_address[address] -= 1
         if not self._per_address[address]:
             del self._per_address[address]
+
+    @property
+    def wants_rare_pings(self) -> bool:
+        """Whether the node has many connections, and lets them be idle between rare pings."""
+        return (
+            len(self.addresses) >= RARE_PINGS_CONNECTIONS_MIN
+            and self.limits.idle_seconds_max >= RARE_PINGS_IDLE_SECONDS_MIN
+        )
 
     @property
     def free_places(self) -> int:

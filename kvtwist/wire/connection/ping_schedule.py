@@ -14,6 +14,8 @@ from kvtwist.wire.connection.connection import Connection
 KEEPALIVE_SECONDS: Final = 3.75
 """A client pings at the first tick after it has sent nothing for so long, which is within 4.25 s.
 Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``."""
+RARE_KEEPALIVE_SECONDS: Final = 7.75
+"""The same if the node has asked for rare pings."""
 BUSY_EXTRA_TICKS: Final = 2
 """An overloaded node answers late, and pings would add to its load."""
 
@@ -72,6 +74,8 @@ class PingsOnDemand(RegularPings):
 
     def __init__(self, connection: Connection, seconds: Callable[[], float]) -> None:
         super().__init__(connection, seconds)
+        is_rare = connection.handshake is not None and connection.handshake.wants_rare_pings
+        self._keepalive_seconds = RARE_KEEPALIVE_SECONDS if is_rare else KEEPALIVE_SECONDS
         self._sent_at = self._ticked_at = seconds()
         self._waiting_ticks = 0  # in a row, with calls in flight and no read between them
 
@@ -95,6 +99,6 @@ class PingsOnDemand(RegularPings):
             ticks_max += BUSY_EXTRA_TICKS
         return (
             self._waiting_ticks >= ticks_max
-            or now - self._sent_at >= KEEPALIVE_SECONDS
+            or now - self._sent_at >= self._keepalive_seconds
             or (needs_answer and self.has_interval_ended)
         )

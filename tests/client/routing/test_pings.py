@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import Refused, Unavailable
 from kvtwist.node.limits import Limits
+from kvtwist.node.port import admission
 from kvtwist.wire.commands import GetEpoch, Ping
 from kvtwist.wire.connection.calls import CallsInFlight
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
@@ -14,7 +15,11 @@ from tests.durable import DurableCluster
 
 class PingTests(SynchronousTestCase):
     def setUp(self):
-        self.cluster = MemoryCluster(2, Limits(idle_seconds_max=1), partitions=2)
+        self.patch(admission, "RARE_PINGS_CONNECTIONS_MIN", 0)
+        self.start(idle_seconds_max=1)
+
+    def start(self, **limits):
+        self.cluster = MemoryCluster(2, Limits(**limits), partitions=2)
         self.network = self.cluster.network
         self.cluster.start()
         self.network.run(2.0)
@@ -49,6 +54,11 @@ class PingTests(SynchronousTestCase):
         self.assertIs(self.link.connection, connection)
         self.assertEqual((self.sent, self.sent_to_other), ([Ping] * 10, [GetEpoch] * 10))
 
+    def test_a_node_with_many_connections_gets_half_as_much(self):
+        self.start(idle_seconds_max=admission.RARE_PINGS_IDLE_SECONDS_MIN)
+        self.network.run(40.0)
+        self.assertEqual((self.sent, self.sent_to_other), ([Ping] * 5, [GetEpoch] * 5))
+
     def test_answers_replace_pings(self):
         for _ in range(10):
             self.network.result_of(self.kv.get(self.key))
@@ -57,7 +67,7 @@ class PingTests(SynchronousTestCase):
 
     def test_busy_nodes_are_rarely_asked_for_the_epoch(self):
         self.patch(CallsInFlight, "is_peer_busy", True)
-        self.network.run(30.0)
+        self.network.run(16.0)
         self.assertEqual(self.sent_to_other.count(GetEpoch), 2)
 
     def test_a_wait_notices_a_silent_node_even_if_that_was_busy(self):
@@ -82,12 +92,13 @@ class PingTests(SynchronousTestCase):
 
 class PollTests(SynchronousTestCase):
     def test_idle_clients_follow_the_fastest_replacement_of_all_members(self):
+        self.patch(admission, "RARE_PINGS_CONNECTIONS_MIN", 0)
         cluster, clients = DurableCluster(1, 1, replicas=1), []
         cluster.found()
         result = cluster.network.result_of
         for _ in range(8):  # in each phase of the polls
             clients.append(cluster.client(1))
-            cluster.run(0.5)
+            cluster.run(1.0)
         cluster.run(15.0)
         cluster.disks[2] = type(cluster.disks[1])()
         cluster.start_node(2, founders=(), join=cluster.addresses)
