@@ -22,6 +22,8 @@ EVENTS_MAX: Final = 4000
 PREFIX_DELETES_MAX: Final = 1000
 """These events have a list of their own: clients make them, and must not push out others."""
 COUNT_SECONDS: Final = 1.0
+OVERLOADED_SECONDS: Final = 10.0
+"""A node reports overload for so long after it has refused a request for lack of CPU time."""
 CALLERS_MAX: Final = 3
 """So many security events of one sort have their own details in a second."""
 DETAIL_CHARACTERS_MAX: Final = 200
@@ -62,6 +64,7 @@ class NodeEvents:
         self._counting: Any = None
         self._waiting: dict[Deferred[None], None] = {}
         self._waking: Any = None
+        self._overloaded_until = float("-inf")
         self.latest = 0
         self.groups: Mapping[int, Group] = {}
         self.shared_partitions = 1
@@ -204,6 +207,12 @@ class NodeEvents:
     def refused(self, limit: str) -> None:
         """The node has refused a request or a connection: over *limit*."""
         self._count("refused", ("limit", limit))
+        if limit == "cpu":
+            self._overloaded_until = self._seconds() + OVERLOADED_SECONDS
+
+    @property
+    def is_overloaded(self) -> bool:
+        return self._seconds() < self._overloaded_until
 
     def dropped(self, reason: str) -> None:
         """The node has dropped a message or a connection. *reason* is one of a few texts."""

@@ -44,6 +44,7 @@ from kvtwist.core.status.low_disks import (
     with_low_disks,
 )
 from kvtwist.core.status.notes import distance_notes, notes
+from kvtwist.core.status.overload import with_overload
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
 from kvtwist.core.status.slow_members import slow_member_notes, slow_members, with_slow_members
@@ -178,6 +179,11 @@ class ClusterStatus:
         """Return the checks that could not be made, although their members answer."""
         clocks = (Unchecked(name, "clock", why) for name, why in self.unread_clocks.items())
         return [*unchecked_disks(self.by_name()), *sorted(clocks)]
+
+    def overloaded(self) -> list[str]:
+        """Return the nodes that have just refused requests for lack of CPU time."""
+        answers = self._of_cluster().values()
+        return sorted({each["name"] for each in answers if each.get("is_overloaded")})
 
     def lacks_room(self, verdicts: Sequence[Verdict]) -> bool:
         """Whether any of these partitions refuses new values, to keep the reserves of disks."""
@@ -351,7 +357,8 @@ class ClusterStatus:
         if engine and not self.silent():
             trouble = next(iter(self.disks().values()), "")
             warning = next((each["trouble"] or "" for each in self.by_name().values()), "")
-            return summarize_gateway(engine, trouble, slowest_seconds, warning)
+            summary = summarize_gateway(engine, trouble, slowest_seconds, warning)
+            return with_overload(summary, self.overloaded())
         states = states or self.states()
         _, faults = self._links()
         summary = summarize(
@@ -360,7 +367,8 @@ class ClusterStatus:
         summary = with_slow_members(summary, slow_members(self.by_name().values()))
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
         summary = with_layout(with_doubts(summary, self.doubts()), self.partition_map)
-        return with_unchecked(with_skews(summary, self.skews), self.unchecked())
+        summary = with_unchecked(with_skews(summary, self.skews), self.unchecked())
+        return with_overload(summary, self.overloaded())
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
         """What people should know about members that come, go or stay away, about their links, and

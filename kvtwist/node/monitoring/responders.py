@@ -129,6 +129,7 @@ class StatusResponders:
             "cluster_version_max": support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
             "not_ready": self._trouble() or None,
+            "is_overloaded": self._events.is_overloaded or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._tallies.status(),
             **self._reports.status(),

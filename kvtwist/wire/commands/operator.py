@@ -98,6 +98,8 @@ class Status(amp.Command):
       map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).
     * ``not_ready``: why this node should get no requests, as in its HTTP readiness check.
 
+    ``is_overloaded`` is true if it has refused a request for lack of CPU time in the last 10 s.
+
     A node with a disk adds:
 
     * ``held`` and ``leads``: how many partitions it holds a replica of, and how many it leads.
@@ -156,6 +158,7 @@ class Status(amp.Command):
         (b"not_ready", amp.Unicode(optional=True)),
         (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
         (b"disk_unknown", amp.Unicode(optional=True)),
+        (b"is_overloaded", amp.Boolean(optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 
