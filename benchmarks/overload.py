@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import math
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
-from harness import crowd
+from harness import crowd, crowd_report
 from harness.cluster import Cluster
 from harness.generator import Generator
 from harness.machine import facts
@@ -127,6 +128,33 @@ async def measure(reactor: Any, nodes: Nodes, options: argparse.Namespace) -> li
     return report
 
 
+def report_crowd(options: argparse.Namespace) -> None:
+    """Print each row as soon as it is measured, and draw the plot."""
+    print(crowd_report.HEAD)
+    rows = []
+    for each in crowd.rows(options):
+        print(each, flush=True)
+        rows.append(each)
+    if options.plot:
+        options.plot.write_text(crowd_report.plot(rows, options.crowd), "utf-8")
+
+
+def add_crowd_options(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group("the crowd").add_argument
+    add("--crowd", type=int, default=100, metavar="N", help="its clients (100)")
+    add("--crowd-seconds", type=seconds, metavar="S", help="of each row (four timeouts)")
+    add("--calls", nargs="+", choices=[*crowd.CALLERS], default=["put"], help="(put)")
+    add("--groups", nargs="+", choices=("each", "one"), default=["each"], help="layouts (each)")
+    add("--times", nargs="+", type=float, metavar="X", help="offer X times three clients' rate")
+    add("--callers", type=int, metavar="N", help="of a closed loop (3000; 192 for slower calls)")
+    add("--busy", type=int, default=6, metavar="N", help="processes on the servers' core (6)")
+    add("--kill", action="store_true", help="kill a node in the middle; implies --no-etcd")
+    add("--no-etcd", action="store_true", help="leave etcd out")
+    add("--beside", metavar="COMMIT", help="also run the crowd on this commit")
+    add("--clients-of", metavar="COMMIT", help="make the calls with the client of this commit")
+    add("--plot", type=Path, metavar="FILE.svg", help="draw successful against offered puts")
+
+
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="More puts than a cluster can serve")
     parser.add_argument("--clients", type=int, default=16, metavar="N", help="processes (16)")
@@ -136,28 +164,35 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--seconds", type=seconds, default=4.0, metavar="S", help="for each peak rate (4)"
     )
-    parser.add_argument("--crowd", type=int, default=100, metavar="N", help="its clients (100)")
-    parser.add_argument("--beside", metavar="COMMIT", help="also run the crowd on this commit")
+    add_crowd_options(parser)
     names = [*CASES, "crowd"]
     parser.add_argument(
         "--only", nargs="+", choices=names, default=names, metavar="NAME", help=", ".join(names)
     )
     options = parser.parse_args()
-    if min(options.clients, options.crowd) < 1:
-        parser.error("--crowd and --clients must be positive")
+    amounts = options.clients, options.crowd, options.callers, *(options.times or ())
+    if not all(each is None or 0 < each < math.inf for each in amounts):
+        parser.error("--crowd, --clients, --callers and --times must be positive")
+    if options.busy < 0:
+        parser.error("--busy must not be negative")
+    if options.plot and not ("crowd" in options.only and options.times and "put" in options.calls):
+        parser.error("--plot needs the crowd, with --times and puts")
+    if options.plot and (options.plot.is_dir() or not options.plot.parent.is_dir()):
+        parser.error("--plot must be a file in a directory that exists")
+    options.no_etcd |= options.kill or options.calls == ["job"]
     return options
 
 
 def main() -> None:
     options = parse_options()
     has_crowd = "crowd" in options.only
-    about = facts("go", "etcd") if has_crowd else facts()
+    about = facts("go", "etcd") if has_crowd and not options.no_etcd else facts()
     if CASES.keys() & options.only:
         with script(), Nodes.running() as nodes:
             print(*react(measure, nodes, options), sep="\n")
     if has_crowd:
         with script():
-            print(*crowd.lines(options), sep="\n")
+            report_crowd(options)
     print(about)
 
 

@@ -137,6 +137,11 @@ class Cluster:
         latest = {each.group: each.commit for each in replicas if each.partition is not None}
         return sum(latest.values())
 
+    async def terms(self) -> int:
+        """Return the sum of the terms of all partitions and of the meta group."""
+        replicas = sorted(await self._replicas(), key=lambda each: each.term)
+        return sum({each.group: each.term for each in replicas}.values())
+
     async def _replicas_behind(self) -> int:
         try:
             return _behind(await self._replicas())

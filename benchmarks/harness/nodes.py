@@ -120,9 +120,11 @@ class Nodes(Processes):
         """Start `harness.load` or `harness.blocking_load`."""
         return self.generator(module, self.peers, str(keys))
 
-    def generator(self, module: str, *arguments: str) -> Generator:
-        """Run a module of the harness as a generator."""
-        command = (*self._python, "-P", "-m", f"harness.{module}", *arguments)
+    def generator(self, module: str, *arguments: str, tree: Path | None = None) -> Generator:
+        """Run a module of the harness as a generator, with the nodes' kvtwist or that in *tree*."""
+        *env, python = self._python
+        path = [f"PYTHONPATH={_BENCHMARKS}:{tree}"] if tree else []
+        command = (*env, *path, python, "-P", "-m", f"harness.{module}", *arguments)
         return self._generators.enter_context(closing(Generator(module, command)))
 
     def close(self) -> None:

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math"
 	"math/rand"
 	"os"
 	"strconv"
@@ -28,6 +29,7 @@ const (
 	keysPerFill    = 128 // etcd's limit for one transaction
 	keysPerRead    = 10
 	keysPerScan    = 100
+	lateSecondsMax = 0.1
 )
 
 var putShares = map[string]float64{"put": 1, "get": 0, "mix": 0.05}
@@ -67,17 +69,24 @@ func main() {
 		switch operation {
 		case "crowd":
 			var count int
-			var timeout float64
-			_, err = fmt.Scan(&count, &timeout)
+			var timeout, perSecond float64
+			var name, hasLightLoad string
+			_, err = fmt.Scan(&count, &timeout, &name, &perSecond, &hasLightLoad)
+			check(err)
+			name, err = strconv.Unquote(name)
 			check(err)
 			for len(clients) < count {
 				clients = append(clients, dial(client.Endpoints()...))
 			}
-			callers := make([]call, inFlight)
-			for at := range callers {
-				callers[at] = requests(clients[at%count], keys, value, 1)
+			calls := make([]call, count)
+			for at := range calls {
+				if name == "transaction" {
+					calls[at] = pairs(clients[at], keys, value)
+				} else {
+					calls[at] = requests(clients[at], keys, value, putShares[name])
+				}
 			}
-			check(json.NewEncoder(os.Stdout).Encode(crowd(callers, seconds, timeout)))
+			check(json.NewEncoder(os.Stdout).Encode(crowd(calls, inFlight, perSecond, seconds, timeout)))
 			continue
 		case "fill":
 			next = fill(client, keys, value)
@@ -253,31 +262,51 @@ func measure(next call, inFlight int) sample {
 	return result
 }
 
-// crowd repeats each call, and counts as benchmarks/harness/crowd_load.py does.
-func crowd(calls []call, seconds, timeout float64) map[string]int64 {
-	var done, refused, unknown int64
-	var callers sync.WaitGroup
+// crowd calls and counts as benchmarks/harness/crowd_load.py does. Each client has one of calls.
+func crowd(calls []call, callers int, perSecond, seconds, timeout float64) map[string]int64 {
+	var begun, offered, done, refused, unknown int64
+	var running sync.WaitGroup
 	started := time.Now()
-	for _, next := range calls {
-		callers.Add(1)
-		go func(next call) {
-			defer callers.Done()
-			for time.Since(started).Seconds() < seconds {
-				within, cancel := context.WithTimeout(context.Background(), time.Duration(timeout*1e9))
-				err := next(within)
-				cancel()
-				if err != nil && strings.Contains(err.Error(), "too many requests") {
-					atomic.AddInt64(&refused, 1)
-				} else if err != nil {
-					atomic.AddInt64(&unknown, 1)
-				} else if time.Since(started).Seconds() < seconds {
-					atomic.AddInt64(&done, 1)
-				}
-			}
-		}(next)
+	now := func() float64 { return time.Since(started).Seconds() }
+	countInSecondHalf := func(counter *int64) {
+		if at := now(); seconds/2 <= at && at < seconds {
+			atomic.AddInt64(counter, 1)
+		}
 	}
-	callers.Wait()
-	return map[string]int64{"done": done, "not_done": refused, "unknown": unknown}
+	caller := func(next call) {
+		defer running.Done()
+		for again := true; again; again = perSecond == 0 && now() < seconds {
+			atomic.AddInt64(&begun, 1)
+			countInSecondHalf(&offered)
+			within, cancel := context.WithTimeout(context.Background(), time.Duration(timeout*1e9))
+			err := next(within)
+			cancel()
+			if err == nil {
+				countInSecondHalf(&done)
+			} else if strings.Contains(err.Error(), "too many requests") {
+				atomic.AddInt64(&refused, 1)
+			} else {
+				atomic.AddInt64(&unknown, 1)
+			}
+		}
+	}
+	if perSecond == 0 {
+		for at := 0; at < callers; at++ {
+			running.Add(1)
+			go caller(calls[at%len(calls)])
+		}
+	} else {
+		for due := 0.0; due < seconds; due += rand.ExpFloat64() / perSecond {
+			time.Sleep(time.Duration((due - now()) * 1e9))
+			due = math.Max(due, now()-lateSecondsMax)
+			running.Add(1)
+			go caller(calls[rand.Intn(len(calls))])
+		}
+	}
+	running.Wait()
+	return map[string]int64{
+		"begun": begun, "offered": offered, "done": done, "not_done": refused, "unknown": unknown,
+	}
 }
 
 // repeat is one caller. It returns the latencies in seconds, and the error that ended it.

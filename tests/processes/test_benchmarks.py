@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -76,6 +77,17 @@ class BenchmarkTests(SynchronousTestCase):
         )
         self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
         self.assertRegex(output, r"with its guard: [1-9]")
+
+    def test_the_crowd_counts_the_election_after_a_kill(self) -> None:
+        if len(os.sched_getaffinity(0)) < 2:
+            self.skipTest("the crowd needs two cores")
+        plot = Path(self.enterContext(TemporaryDirectory())) / "plot.svg"
+        output = self.output_of(
+            "overload.py --only crowd --crowd 4 --callers 3 --busy 0 --crowd-seconds 2 "
+            f"--groups one --times 0.1 --kill --plot {plot}"
+        )
+        self.assertRegex(output, r"=one +put +4 +0.1x .* \d/\d/\d +[1-9]\d* +\d+/20\n")
+        self.assertIn(">kvtwist --groups=one<", plot.read_text())
 
     def test_sharding_counts_the_work_of_each_node(self) -> None:
         """Of four nodes, three hold the only partition, and its leader does most for a get."""
