@@ -23,6 +23,8 @@ SLOW_FACTOR: Final = 4
 USUAL_COMMIT_BYTES: Final = 1 << 20
 BYTES_PER_MS_MIN: Final = 10_000
 """A larger commit gets time for the rest at this rate. The others may not have that value yet."""
+LAG_FACTOR: Final = 4
+"""A busy reactor notices the end of a sync late. Another leader would be just as busy."""
 SLOW_AFTER_SECONDS: Final = 1.5
 """Long enough for the others to report that their disks have become slow, too."""
 VERY_SLOW_MS: Final = 500
@@ -49,10 +51,16 @@ class DiskJudge:
         self._changed_at = -WELL_AFTER_SECONDS_MAX
 
     def measured(
-        self, now: float, sync_ms: int, others_ms: Collection[int], commit_bytes: int = 0
+        self,
+        now: float,
+        sync_ms: int,
+        others_ms: Collection[int],
+        commit_bytes: int = 0,
+        lag_ms: int = 0,
     ) -> None:
         """:param others_ms: what the members that are alive have reported.
         :param commit_bytes: of the largest commit in this measurement.
+        :param lag_ms: how late this node's timers have been.
         """
         before_ms = self.sync_ms
         self.sync_ms = min(sync_ms, SYNC_MS_MAX) if sync_ms >= SYNC_MS_MIN else 0
@@ -65,6 +73,7 @@ class DiskJudge:
             seconds = backoff(self._relapses, WELL_AFTER_SECONDS, WELL_AFTER_SECONDS_MAX)
         else:
             limit_ms += max(0, commit_bytes - USUAL_COMMIT_BYTES) // BYTES_PER_MS_MIN
+            limit_ms += LAG_FACTOR * lag_ms
             is_changing, seconds = self.sync_ms >= limit_ms, SLOW_AFTER_SECONDS
         if not is_changing:
             self._changing_since = None

@@ -12,6 +12,8 @@ from kvtwist.core.cluster.groups import Group
 from kvtwist.core.controller.slow_disks import SYNC_MS_MAX, DiskJudge, commit_sync_ms
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.store import Store
 
@@ -45,7 +47,7 @@ class DiskSpeeds:
         self._store = store
         self._events = events
         self._judge = DiskJudge()
-        self._measured_at = 0.0
+        self._measured_at = self._looked_at = 0.0
         self.slow_members: set[str] = set()
         self.commit_sync_ms: dict[int, int] = {}
         self.fixed_sync_ms = self._fixed_ms = 0
@@ -61,16 +63,20 @@ class DiskSpeeds:
     def look(
         self, now: float, alive: Mapping[str, DiskSpeed | None], groups: Mapping[int, Group]
     ) -> None:
-        """Called regularly.
+        """Called every `BALANCE_TICKS`.
 
         :param alive: the other members that are. Those of earlier releases report nothing.
         """
         others = {name: each for name, each in alive.items() if each is not None}
         judge, was_slow = self._judge, self._judge.is_slow
         others_ms = [min(each.sync_ms, SYNC_MS_MAX) for each in others.values()]
+        lag_ms = max(0, round(1000 * ((now - self._looked_at) / BALANCE_TICKS - TICK_SECONDS)))
+        self._looked_at = now
         if (seconds := self._store.take_sync_seconds()) is not None:
             self._measured_at = now
-            judge.measured(now, round(seconds * 1000), others_ms, self._store.take_commit_bytes())
+            judge.measured(
+                now, round(seconds * 1000), others_ms, self._store.take_commit_bytes(), lag_ms
+            )
             self._fixed_ms = min(judge.sync_ms, round(self._store.fixed_sync_seconds * 1000))
         elif (judge.sync_ms or was_slow) and now - self._measured_at >= PROBE_SECONDS:
             self._store.write(Batch()).addErrback(lambda failure: failure.trap(KvtwistError))

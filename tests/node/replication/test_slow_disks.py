@@ -29,6 +29,11 @@ class JudgeTests(SynchronousTestCase):
             self.assertIsNone(self.seconds_until_change(sync_ms, others_ms))
         self.assertEqual(self.seconds_until_change(400, (0, 400)), 1.5)
 
+    def test_a_busy_reactor_is_no_slow_disk(self):
+        for at in range(20):
+            self.judge.measured(at / 2, 300 if at < 10 else 900, (0, 0), lag_ms=100)
+            self.assertEqual(self.judge.is_slow, at >= 13)
+
     def test_short_stalls(self):
         for at in range(100):
             self.judge.measured(at / 2, 2 if at % 4 == 0 else 900, (0, 0))
