@@ -33,7 +33,7 @@ def parts(seed: int, size: float) -> dict[str, tuple[str, ...]]:
         commands[name] = (*python, "tests.simulation", name, seeds, "--cover")
     sample = f"--seed={seed}", f"--count={math.ceil(COPIES * size)}"
     commands["copies"] = (*python, "tests.simulation.copies", *sample)
-    commands["crowd"] = (*python, "tests.simulation.crowd", f"--seed={seed}")
+    commands["crowd"] = (*python, "tests.simulation.crowd", f"--seed={seed}", "--draw")
     commands["tests"] = ("env", *variables, *python, "tests.run", "quick,slow", "--random")
     commands["mutants"] = (*python, "tests.simulation.hunt")
     commands["promises"] = (*python, "tests.releases.promises", "--on-release")

@@ -57,6 +57,7 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
             partitions.describe,
             partitions.trouble,
         ),
+        is_engine_full=partitions.in_flight.is_full,
         when_founded=(partitions.start,),
         stop_data=lambda _: partitions.stop(),
     )

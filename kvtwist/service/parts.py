@@ -57,6 +57,7 @@ class Assembly:
     :ivar before_stop: the first step of a stop, while the node still serves requests.
     :ivar stop_data: refuses requests with this error from now on. Fires when the disk has all
         changes.
+    :ivar is_engine_full: whether requests must wait for the engine of a gateway.
     :ivar raft: ``None`` on a node without a disk.
     """
 
@@ -73,6 +74,7 @@ class Assembly:
     before_stop: Callable[[], Deferred[None] | None] | None = None
     stop_data: Callable[[KvtwistError], Deferred[None] | None]
     raft: RaftParts | None = None
+    is_engine_full: Callable[[], bool] = bool
 
 
 class Parts:
@@ -101,6 +103,7 @@ class Parts:
             log=shared.port_log,
             wall_seconds=environment.wall_seconds,
             tls=environment.tls,
+            is_engine_full=assembly.is_engine_full,
         )
         if raft:
             raft.revocations.on_change = self._close_revoked

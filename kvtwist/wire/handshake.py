@@ -22,6 +22,8 @@ from kvtwist.wire.commands import PROTOCOL_VERSION
 TEXT_LENGTH_MAX = 260
 """Limit for each text, in characters. It is enough for the longest host name with a port."""
 FEATURES_MAX = 32
+BUSY_NOTICES = "busy-notices"
+"""The feature of a client that wants to know when its requests have to wait for CPU time."""
 RARE_PINGS = "rare-pings"
 """With this feature, a node asks a client to double the time between its idle pings and polls."""
 

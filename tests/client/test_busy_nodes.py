@@ -3,13 +3,13 @@
 from kvtwist.client import Get, Put
 from kvtwist.errors import NotDone, OutcomeUnknown
 from kvtwist.wire import commands
-from kvtwist.wire.connection import admission_control
+from kvtwist.wire.connection import budget
 from kvtwist.wire.connection.admission_control import AdmissionControl
 from tests.cluster import MemoryCluster, ip_of
 from tests.durable import DurableCase
 
 
-class BusyNodeTests(DurableCase):
+class BusyCase(DurableCase):
     def setUp(self):
         super().setUp()
         self.result(self.client.put_many(dict.fromkeys("abcdefgh", "0")))
@@ -28,6 +28,8 @@ class BusyNodeTests(DurableCase):
     def flood(self):
         return [self.client.increment(key) for key in "abcdefgh" * 25]
 
+
+class BusyNodeTests(BusyCase):
     def test_it_backs_off_and_fails_as_not_done(self):
         self.be_busy(10)
         calls = self.flood()
@@ -46,6 +48,63 @@ class BusyNodeTests(DurableCase):
         self.cluster.run(11)
         self.put("a", "")
         self.assertEqual(self.client._kv.runner._node_limits, {})
+
+    def test_refused_writes_keep_their_order(self):
+        self.be_busy(0.3)
+        calls = [self.client.increment("a") for _ in range(50)]
+        self.assertEqual([self.result(each).number for each in calls], [*range(1, 51)])
+
+    def test_a_refused_write_never_follows_a_later_one(self):
+        self.be_busy(0.01)
+        self.patch(AdmissionControl, "wait", lambda *given: given[-1](False))
+        admits = iter([False, False])
+        self.patch(AdmissionControl, "try_admit", lambda *_: next(admits, True))
+        first, other, last = (self.client.put(*each) for each in ("a1", "b1", "a2"))
+        self.result(last)
+        self.result(other)
+        self.cluster.run(1)
+        self.failureResultOf(first, NotDone)
+        self.assertEqual(self.get("a"), b"2")
+
+    def test_a_refused_increment_may_follow_a_later_one(self):
+        self.patch(AdmissionControl, "wait", lambda *given: given[-1](False))
+        admits = iter([False])
+        self.patch(AdmissionControl, "try_admit", lambda *_: next(admits, True))
+        for call in [self.client.increment("a"), self.client.increment("a")]:
+            self.result(call)
+        self.assertEqual(self.get("a"), b"2")
+
+    def test_a_cancelled_write_is_not_sent(self):
+        self.be_busy(0.6)
+        calls = [self.client.increment("a").addErrback(lambda _: None) for _ in range(100)]
+        self.cluster.run(0.75)
+        (limit,) = self.client._kv.runner._node_limits.values()
+        limit._paused_until = 0  # a pause can end between two ticks
+        limit._waiting[0].cancel()
+        for call in calls:
+            self.result(call)
+        self.assertEqual(self.get("a"), b"99")
+
+    def test_after_a_notice_a_late_answer_needs_no_retry(self):
+        def wait(control, caller, arguments, decide):
+            self.refusals += 1
+            control._note_busy()
+            self.clock.after(2, decide, True)
+
+        self.be_busy(10)
+        self.patch(AdmissionControl, "wait", wait)
+        self.put("a", "1")
+        self.assertEqual(self.refusals, 1)
+
+    def test_a_release_passes_the_waiting_calls(self):
+        version = self.put("lock", "")
+        self.be_busy(0.3)
+        calls = [self.client.increment(key) for key in "abcdefgh"]
+        self.cluster.run(0.29)
+        self.result(self.client.delete("lock", version=version))
+        self.assertFalse(any(each.called for each in calls))
+        for call in calls:
+            self.result(call)
 
     def test_each_kind_of_call_is_retried(self):
         client = self.client
@@ -113,14 +172,30 @@ class ThreeNodesTests(BusyNodeTests):
             self.result(call)
 
 
+class SeveralLeadersTests(BusyCase):
+    size, groups = 3, "each"
+    test_closing_ends_the_waiting_calls = BusyNodeTests.test_closing_ends_the_waiting_calls
+    test_each_kind_of_call_is_retried = BusyNodeTests.test_each_kind_of_call_is_retried
+
+
 class PipelineTests(DurableCase):
     """A program without retries, at a node whose budget is small."""
 
     def setUp(self):
-        self.patch(admission_control, "BUDGET_MAX", 64.0)
+        self.patch(budget, "BUDGET_MAX", 64.0)
         self.cluster = MemoryCluster(1)
         self.cluster.found()
         self.client = self.cluster.client()
+
+    def test_waiting_requests_do_not_make_the_node_refuse_others(self):
+        self.put("a", "1")
+        (route,) = self.client._kv.links.all()
+        route.connection.calls_in_flight._calls_max = 3000  # a stock AMP client has no limit
+        calls = []
+        route.connection._write_batch.run(
+            lambda: calls.extend(route.call(commands.Get, {"key": b"a"}, 30) for _ in range(1500))
+        )
+        self.assertEqual({self.result(each)["value"] for each in calls}, {b"1"})
 
     def test_large_answers_wait_for_their_reader(self):
         self.result(self.client.put("large", bytes(500_000)))

@@ -5,6 +5,7 @@ the answer to a `put`, it must not report that the key does not exist."""
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 from twisted.internet.defer import Deferred
@@ -144,7 +145,8 @@ class RetryTests(SynchronousTestCase):
         timeouts = list[tuple[float, int]]()
 
         class Listener:
-            connection = object()
+            connection = SimpleNamespace(calls_in_flight=SimpleNamespace(busy_until=0.0))
+            link = SimpleNamespace(is_busy=False)
 
             def call(self, _: Any, arguments: Any, timeout_seconds: float) -> Deferred[Any]:
                 timeouts.append((timeout_seconds, arguments["timeout_ms"]))

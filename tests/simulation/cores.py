@@ -32,9 +32,15 @@ class Core:
         self._due, self._ready = [], {}
         self._steps = None
         self._calls = self._socket_operations = 0
-        self._run_on_host, seconds = host.run, host.seconds
-        host.run = self.run
-        host.seconds = lambda: seconds() + self.spent_seconds()
+        self._run_on_host, self._host_seconds = host.run, host.seconds
+        host.run, host.seconds = self.run, self.seconds
+
+    def seconds(self):
+        """The host's time within the running step. Reading it costs one call."""
+        calls = self._calls
+        now = self._host_seconds() + self.spent_seconds()
+        self._calls = calls
+        return now
 
     def spent_seconds(self):
         """The cost of the running step so far."""
@@ -86,7 +92,7 @@ class Core:
             self._steps = None
             return
         tracer = sys.gettrace()
-        sys.settrace(self._count)
+        sys.settrace(self._count if self.slowness else tracer)
         try:
             call()
         finally:
@@ -102,7 +108,7 @@ class Core:
 
 @contextmanager
 def cores(hosts, slowness=1.0):
-    """Give each of *hosts* a `Core`. They cannot run after the block."""
+    """Give each of *hosts* a `Core`. Start their nodes in the block: a node keeps its clock."""
     by_host = {host: Core(host, slowness) for host in hosts}
 
     def read(original, end):

@@ -3,7 +3,8 @@
     python -m tests.simulation.crowd [--seed N] [--clients N] [--times X] [--call put]
 
 Three clients first measure the capacity. The crowd then offers a multiple of it, while a bystander
-holds locks. Finally the load falls, and service must return. The exit code is 1 if a check fails.
+holds locks, a lease and a claim. Finally the load falls, and service must return.
+The exit code is 1 if a check fails.
 """
 
 import argparse
@@ -35,15 +36,25 @@ CALLS = {
     "get": lambda client, keys: client.get(keys[0]),
     "transaction": lambda client, keys: client.transaction(*(Put(key, VALUE) for key in keys)),
     "enqueue": lambda client, keys: client.queue(keys[0][-1:]).put(VALUE),
+    "job": lambda client, keys: ensureDeferred(put_and_finish(client.queue(keys[0][-1:]))),
 }
 FEW_CLIENTS, CALLERS = 3, 64
+LAYOUTS = ("each", "one")
 LOCKS = 8
 NORMAL_PART = 0.1
 """The load after the overload, as a part of the capacity."""
 
 
+async def put_and_finish(queue):
+    await queue.put(VALUE)
+    async with queue.take():
+        pass
+
+
 class Plan(NamedTuple):
-    """:ivar slowness: of the nodes. Slow nodes need less load, and so less time to simulate."""
+    """:ivar slowness: of the nodes. Slow nodes need less load, and so less time to simulate.
+    :ivar fault: hits a leader in the middle of the overload.
+    """
 
     seed: int = 0
     clients: int = 100
@@ -53,6 +64,15 @@ class Plan(NamedTuple):
     partitions: int = 16
     seconds: float = 12.0
     slowness: float = 10.0
+    fault: str = ""
+
+
+def draw(seed):
+    """A plan for each layout, with a random call and load."""
+    choice = Random(f"plans {seed}").choice
+    return [
+        Plan(seed, times=choice((2.0, 5.0)), call=choice([*CALLS]), groups=each) for each in LAYOUTS
+    ]
 
 
 class Result(NamedTuple):
@@ -72,12 +92,13 @@ class Result(NamedTuple):
     longest_iteration_seconds: float
 
     def failed_checks(self, plan):
+        capacity = self.capacity * (2 / 3 if plan.fault else 1)
         checks = {
-            "goodput": self.goodput >= min(1, plan.times) * self.capacity / 2 > 0,
-            "known outcomes": self.unknown_part < 0.01,
+            "goodput": self.goodput >= min(1, plan.times) * capacity / 2 > 0,
+            "known outcomes": self.unknown_part < (0.05 if plan.fault else 0.01),
             "service returns": not self.late_failures,
             "locks are kept": not self.lost_locks,
-            "leaders stay": not self.elections,
+            "leaders stay": plan.fault or not self.elections,
         }
         return [name for name, holds in checks.items() if not holds]
 
@@ -106,20 +127,22 @@ class Crowd:
 
     def _run(self):
         plan, network = self._plan, self._network
-        for number in self._cluster.disks:
-            self._cluster.start_node(number, groups=plan.groups)
-        network.run(5.0)
-        few = [self._connect() for _ in range(FEW_CLIENTS)]
-        with cores([network.host(ip_of(each)) for each in self._cluster.nodes], 0) as running:
+        with cores([network.host(ip_of(each)) for each in self._cluster.disks], 0) as running:
+            for number in self._cluster.disks:
+                self._cluster.start_node(number, groups=plan.groups)
+            network.run(5.0)
+            few = [self._connect() for _ in range(FEW_CLIENTS)]
             self._set_slowness(running, plan.slowness)
             capacity = self._capacity(few)
             self._set_slowness(running, 0)
             crowd, bystander = [self._connect() for _ in range(plan.clients)], self._connect()
-            held = [network.result_of(bystander.lock(f"lock-{at}").take()) for at in range(LOCKS)]
-            losses, terms = [each.when_lost() for each in held], self._terms()
+            losses, terms = self._hold(bystander), self._terms()
             self._set_slowness(running, plan.slowness)
             during, after, half = Counter(), Counter(), plan.seconds / 2
             self._offer(crowd, plan.times * capacity, half, during)
+            if plan.fault:
+                self._fail_a_leader(bystander)
+                self._offer(crowd, plan.times * capacity, half, during)
             goodput = self._offer(crowd, plan.times * capacity, half, during)
             self._offer(crowd, NORMAL_PART * capacity, TIMEOUT_SECONDS, Counter())
             self._offer(crowd, NORMAL_PART * capacity, half / 2, after)
@@ -129,21 +152,42 @@ class Crowd:
                 goodput,
                 during[OutcomeUnknown] / max(1, during["begun"]),
                 after["begun"] - after["done"],
-                sum(each.called for each in losses),
+                len(losses),
                 self._terms() - terms,
                 max(each.longest_seconds for each in running),
             )
 
+    def _hold(self, client):
+        """Take locks, a lease and a claim. The returned list gets an item for each loss."""
+        losses, result = [], self._network.result_of
+        options = {"on_lost": lambda: losses.append(self._clock.now)}
+        result(client.queue("held").put(VALUE))
+        wanted = [client.lock(f"lock-{at}", **options) for at in range(LOCKS)]
+        wanted += [client.queue("held").take(**options), client.lease(**options)]
+        self._held = [result(each.take()) for each in wanted]
+        result(client.put("leased", VALUE, lease=self._held[-1]))
+        return losses
+
     def _set_slowness(self, running, slowness):
         for core in running:
             core.slowness = slowness
+
+    def _fail_a_leader(self, client):
+        number = int(client._kv.runner.leaders.partitions[0].route.member[-1])
+        if self._plan.fault == "kill":
+            self._cluster.crash(number)
+        else:
+            self._network.host(ip_of(number)).freeze()
 
     def _connect(self):
         """A client with its connections and sessions."""
         host, peers = self._network.host(next(self._ips)), map(str, self._cluster.addresses)
         options = {"timeout_seconds": TIMEOUT_SECONDS, "random": self._random.random}
         client = Client(host, peers, insecure=True, **options)
-        self._network.result_of(client.put_many(dict.fromkeys(KEYS, VALUE)))
+        self._network.result_of(client.put_many(dict.fromkeys(KEYS[:100], VALUE)))
+        if self._plan.call in ("enqueue", "job"):
+            calls = [CALLS[self._plan.call](client, [key]) for key in KEYS[:10]]
+            self._network.result_of(gatherResults(calls))
         return client
 
     def _terms(self):
@@ -192,16 +236,23 @@ class Crowd:
 
 def main(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.crowd", description=__doc__)
-    choices = {"call": [*CALLS], "groups": ["each", "one"]}
+    choices = {"call": [*CALLS], "groups": LAYOUTS, "fault": ["kill", "freeze"]}
+    parser.add_argument("--draw", action="store_true", help="let the seed choose the plans")
     for name, default in Plan._field_defaults.items():
         parser.add_argument(
             f"--{name}", type=type(default), default=default, choices=choices.get(name)
         )
-    plan = Plan(**vars(parser.parse_args(arguments)))
+    asked = vars(parser.parse_args(arguments))
+    is_drawn, plan = asked.pop("draw"), Plan(**asked)
     for name in ("clients", "times", "partitions", "seconds", "slowness"):
         if not 0 < getattr(plan, name) < math.inf:
             parser.error(f"--{name} must be above 0")
     be_silent()
+    return max(map(report, draw(plan.seed) if is_drawn else [plan]))
+
+
+def report(plan):
+    print(plan, flush=True)
     result = Crowd(plan).run()
     for name, value in result._asdict().items():
         print(f"{name.replace('_', ' '):28}{value:10.6g}")

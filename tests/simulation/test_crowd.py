@@ -29,7 +29,7 @@ class DeterminismTests(SynchronousTestCase):
             variables = os.environ | {"PYTHONHASHSEED": "random"}
             return subprocess.run(
                 command, cwd=REPOSITORY, env=variables, capture_output=True, check=False
-            ).stdout
+            ).stdout.partition(b"\n")[2]
 
         first = report(1)
         self.assertEqual(report(1), first)

@@ -23,6 +23,8 @@ HEAD_START_SECONDS: Final = 0.2
 LINGER_SECONDS: Final = 0.3
 """How often to look whether a tunnel that is no longer needed is idle."""
 DRY_RUN_SECONDS: Final = 1.0
+BUSY_TRY_EVERY: Final = 11
+"""A busy relay is asked in one of so many attempts. If a member fails, all clients ask at once."""
 
 MakeTunnel: TypeAlias = Callable[[str, Callable[[], Awaitable[Address]]], Link]
 """Makes a link to a member, from its name and a function that finds a relay."""
@@ -121,6 +123,8 @@ class Detour:
         if not relays:
             raise NotSent("no other node can be reached")
         relay = relays[self._attempts % len(relays)]
+        if self._was_direct and relay.is_busy and self._attempts % BUSY_TRY_EVERY:
+            raise NotSent("the other nodes are overloaded")
         resolved = relay.resolved  # its connection may end during the waits
         await relay.call(Tunnel, {"member": self._member, "dry_run": True}, DRY_RUN_SECONDS)
         if self._was_direct and not self._direct.is_quiet:

@@ -31,6 +31,7 @@ from kvtwist.kv.sending.route import Route
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.link import Link
 
+BUSY_CHECK_SECONDS: Final = 2.0
 UPLOAD_BYTES: Final = 256 << 10
 RETRIED_UPLOAD_BYTES: Final = 4 << 10
 """A ping can be stuck behind a larger request, so that a healthy node seems silent. Such a request
@@ -68,12 +69,22 @@ class LeaderGuesses:
         self._seconds = links.timeouts.seconds
         self.partitions: list[Partition] = []
         self.failed_openings: dict[int, tuple[float, Request]] = {}
+        self._next_busy_check = 0.0
         self.maps = Maps(links)
         self.maps.listeners.append(self._follow)
         links.check_calls = self._check_calls
 
     def locate(self, key: bytes) -> Partition:
         return self.partitions[partition_of(key, len(self.partitions))]
+
+    def lacks_quorum(self, key: bytes) -> bool:
+        """Whether the client reaches too few of the replicas of *key*."""
+        known, replicas = self.maps.current, self.locate(key).replicas
+        if known is None or known.engine:
+            return False
+        down = {each.member for each in self.links.all() if each.is_down}
+        needed = replicas if known.settings.durable else replicas[:1]
+        return bool(down) and 2 * sum([each.name in down for each in needed]) >= len(needed)
 
     def guess(self, partition: Partition, is_stale: bool) -> Route:
         """For a command that nodes forward."""
@@ -121,10 +132,12 @@ class LeaderGuesses:
 
     def set_leader(self, partition: Partition, name: str, is_stale: bool = False) -> bool:
         """A node has named the member that answers. Returns whether the client knows it."""
-        member = self.maps.current.member(name) if self.maps.current else None
-        if member is None or self.links.is_stopped:
+        known = self.maps.current
+        if known is None or (member := known.member(name)) is None or self.links.is_stopped:
             return False
-        self._point(partition, self.links.to(member.address), is_stale)
+        route = self.links.to(member.address)
+        for each in self.partitions if known.is_shared and not is_stale else [partition]:
+            self._point(each, route, is_stale)
         return True
 
     def _point(self, partition: Partition, route: Route, is_stale: bool = False) -> None:
@@ -178,8 +191,10 @@ class LeaderGuesses:
     def _check_calls(self, link: Link) -> None:
         """Only the replicas of a partition know its leader. Any gateway will do."""
         # A map costs a node as much as many requests, so asking would feed an overload.
-        if link.is_busy and not link.is_quiet:
-            return
+        if any(each.is_busy for each in self.links.connected_links()):
+            if not link.is_quiet or self._seconds() < self._next_busy_check:
+                return
+            self._next_busy_check = self._seconds() + BUSY_CHECK_SECONDS
         links, witnesses = self.links, dict[Link, None]()
         numbers = set[int]().union(*[call.partitions for call in self._stuck(link)])
         for row in dict.fromkeys([self.partitions[number].replicas for number in numbers]):

@@ -14,7 +14,7 @@ both jobs for all attempts, because a coroutine for each request would cost more
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -35,6 +35,9 @@ from kvtwist.kv.sending.window import (
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.commands import Get
 from kvtwist.wire.connection.call import Call
+
+Outcome: TypeAlias = Values | KvtwistError | None
+"""The answer or the error of an attempt; ``None`` if it was cancelled or not made."""
 
 
 class FailedAttempt(NamedTuple):
@@ -80,22 +83,23 @@ class Request(Call):
     :ivar kind: of its window; an index of `kvtwist.kv.sending.window.Windows.by_kind`.
     :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
     :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
+    :ivar turn: its position in the order of the requests that wait for busy nodes.
     :ivar on_attempt_end: set while the attempt has a place in the limit of an overloaded node.
     """
 
-    is_stale = is_out_of_time = False
+    is_stale = is_out_of_time = is_cancelled = False
     first_failure: FailedAttempt | None = None
     link: Route | None = None
     last_error: KvtwistError | None = None
     preparing: Deferred[Any] | None = None
-    refusals = 0
+    refusals = turn = 0
     is_retrying = False
     weight = 1
     work_seconds = 0.0
     kind = WRITES
     window: Window | None = None
     sent_at = 0.0
-    on_attempt_end: Callable[[Request, bool | None], None] | None = None
+    on_attempt_end: Callable[[Request, Outcome], None] | None = None
 
     def __init__(
         self,
@@ -128,14 +132,11 @@ class Request(Call):
         """Whether it is a write that an earlier attempt may have carried out."""
         return self.write_attempts is not None and self.write_attempts.is_unknown
 
-    def free_place(self, is_served: bool | None) -> None:
-        """Give up the attempt's place at an overloaded node, if it has one.
-
-        :param is_served: whether the node had time for it; ``None`` if that is not known.
-        """
+    def free_place(self, outcome: Outcome = None) -> None:
+        """Give up the attempt's place at an overloaded node, if it has one."""
         ended, self.on_attempt_end = self.on_attempt_end, None
         if ended is not None:
-            ended(self, is_served)
+            ended(self, outcome)
 
     def admitted(self, window: Window) -> None:
         self.window = window
@@ -143,7 +144,7 @@ class Request(Call):
 
     def answered(self, answer: Values) -> None:
         if self.on_attempt_end is not None:
-            self.free_place(True)
+            self.free_place(answer)
         window = self.window
         if window is not None:
             window.answered(self.sent_at, self.weight)
@@ -189,6 +190,7 @@ class Request(Call):
             self.window.begin_retries(self.weight)
 
     def cancelled(self) -> None:
+        self.is_cancelled = True  # `called` is set only afterwards
         super().cancelled()
         preparing, self.preparing = self.preparing, None
         if preparing is not None:
@@ -200,7 +202,7 @@ class Request(Call):
 
         Other requests take them at once. Their callbacks may even cancel this one.
         """
-        self.free_place(None)
+        self.free_place()
         if self.write_attempts is not None:
             self.write_attempts.end()
         window, self.window = self.window, None

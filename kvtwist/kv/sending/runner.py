@@ -30,7 +30,6 @@ from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
     KeyLocked,
     KvtwistError,
-    NoAnswer,
     NotSent,
     OutcomeUnknown,
     Refused,
@@ -39,7 +38,7 @@ from kvtwist.errors import (
 from kvtwist.kv.sending import retries
 from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.kv.sending.links import Links, kvtwist_error, log_if_bug
-from kvtwist.kv.sending.node_limit import EXTRA_SECONDS, NodeLimit
+from kvtwist.kv.sending.node_limit import NodeLimit
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
@@ -51,7 +50,7 @@ from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, WRITES, Win
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.call import Call
-from kvtwist.wire.connection.calls import is_busy
+from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, BUSY_SECONDS, is_busy
 from kvtwist.wire.retry_policy import is_retryable
 
 ATTEMPT_MS = whole_ms(ATTEMPT_SECONDS)
@@ -90,6 +89,11 @@ class RequestRunner:
     def is_idle(self) -> bool:
         """Whether all requests for one key have ended."""
         return not self.leaders.maps.is_awaited and self.windows.are_idle
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether a node refuses requests for lack of CPU time."""
+        return any(each.is_refusing for each in self._node_limits.values())
 
     def close(self) -> Deferred[None]:
         """Close all connections, and fail all requests."""
@@ -179,62 +183,76 @@ class RequestRunner:
 
     def failed(self, request: Request, error: KvtwistError) -> None:
         """An attempt has failed: make another one, or fail *request*."""
-        if request.link is not None:
-            self.leaders.learn(self.leaders.locate(request.key), request.link, error)
-            self._learn_of_overload(request, request.link, error)
+        route = request.link
+        if route is not None:
+            self._limit_of(route, request)  # so that *request* has a place to give up
+            # A busy node may need longer than a short attempt, and no other node would be faster.
+            is_short = not request.attempts and request.timeout_seconds < BUSY_EXTRA_SECONDS
+            if not (route.link.is_busy and is_short and retries.lesson_of(error) == "useless"):
+                self.leaders.learn(self.leaders.locate(request.key), route, error)
         try:
             self._check_retryable(request, error)
         except KvtwistError as final:
+            request.free_place(error)
             request.end(final)
             return
-        if request.called:
-            return  # a request that got its place in the window has cancelled it
+        is_queued_again = is_busy(error) and request.on_attempt_end is not None
+        request.free_place(error)
+        # A request that got its place in the window may have cancelled this one.
+        if request.called or is_queued_again:
+            return
         if self.seconds() < request.end_seconds:
             self._prepare(request)
         else:
             request.end(self._final_error(request))
 
-    def _learn_of_overload(self, request: Request, route: Route, error: KvtwistError) -> None:
-        is_overload = is_busy(error) or (isinstance(error, NoAnswer) and route.link.is_busy)
-        if is_overload and route not in self._node_limits:
-            self._node_limits[route] = NodeLimit(
-                self.links.timeouts, self._send_in_turn, self._has_moved, self._random
+    def _limit_of(self, route: Route, *failed: Request) -> NodeLimit | None:
+        """Return the limit for a node. While any is busy, all have one, since its load may move."""
+        limits = self._node_limits
+        if self.links.is_stopped:
+            return None
+        if not (
+            route.link.is_busy
+            or any(each.link.is_busy or limits[each].is_in_use for each in limits)
+        ):
+            limits.clear()
+            return None
+        if (limit := limits.get(route)) is None:
+            sent = [*failed, *(each for each in route.link.calls() if isinstance(each, Request))]
+            limit = self._node_limits[route] = NodeLimit(
+                self.links.timeouts, self._send_in_turn, self._has_moved, self._random, sent
             )
-            for each in route.link.calls():  # their answers or refusals will be late
-                if isinstance(each, Request):
-                    each.deadline = min(
-                        each.deadline + EXTRA_SECONDS, each.end_seconds + GRACE_SECONDS
-                    )
-        request.free_place(False if is_overload else None)
+        return limit
 
-    def _waits_for_turn(self, request: Request, route: Route, now: float) -> bool:
-        """Queue *request* if its node is overloaded, and it has no place there yet."""
-        limit = self._node_limits.get(route)
+    def _waits_for_turn(self, request: Request, route: Route) -> bool:
+        """Queue *request* if its node is busy, and it has no place there yet."""
+        limit = self._limit_of(route)
         if limit is None or request.on_attempt_end is not None:
             return False
-        if not limit.is_needed(now):
-            del self._node_limits[route]
-            return False
-        is_renewal, window = request.kind == RENEWALS, request.window
-        # A request for a partition that is down would hold the place for its whole attempt.
-        if (is_renewal and not request.attempts) or (window is not None and window.is_outage):
+        is_renewal = request.kind == RENEWALS and not request.refusals
+        if is_renewal or self._is_in_outage(request):
             return False
         request.link = route
-        limit.wait(
-            request, is_renewal or request.is_unknown or request.command is commands.OpenSession
-        )
+        limit.wait(request)
         return True
+
+    def _is_in_outage(self, request: Request) -> bool:
+        """Whether its partition seems down. It would then hold a place without loading the node."""
+        window = request.window
+        return (window is not None and window.is_outage) or self.leaders.lacks_quorum(request.key)
 
     def _has_moved(self, request: Request) -> bool:
         return self.leaders.connected(request.key, request.is_stale)[1] not in (None, request.link)
 
     def _send_in_turn(self, request: Request) -> None:
         _, route = self.leaders.connected(request.key, request.is_stale)
+        if self._is_in_outage(request):
+            request.free_place()
         if route is None or route is request.link:
             assert request.link is not None
             self._send(request, request.link)
         else:  # another node leads by now
-            request.free_place(None)
+            request.free_place()
             self._send(request, route)
 
     def send_again(self, request: Request) -> None:
@@ -272,8 +290,12 @@ class RequestRunner:
         request.refusals += not retries.doubles_timeout(error)
         if retries.is_congestion(error) and (windows := self.windows.by_kind[request.kind]):
             window = windows[partition_of(request.key, len(windows))]
-            window.congested(error, request.weight)
-        request.begin_retries()
+            if not is_busy(error):
+                window.congested(error, request.weight)
+            elif not window.is_outage:
+                window.trouble = error
+        if not is_busy(error):  # otherwise it has not begun, and `NodeLimit` paces it
+            request.begin_retries()
 
     def _note_failure(self, request: Request, error: KvtwistError) -> None:
         trace = self._trace_of(request)
@@ -343,7 +365,9 @@ class RequestRunner:
         if left_seconds <= 0:
             self.failed(request, NotSent("there was no time left to send it"))
             return
-        if self._node_limits and self._waits_for_turn(request, link, now):
+        connection = link.connection
+        is_node_busy = connection is not None and now < connection.calls_in_flight.busy_until
+        if (is_node_busy or self._node_limits) and self._waits_for_turn(request, link):
             return
         if write_attempts is not None and write_attempts.leave_unusable_session(
             link.connection, now, request.end_seconds
@@ -361,15 +385,15 @@ class RequestRunner:
             is_slow
             or request.attempts
             or request.work_seconds
-            or request.on_attempt_end
+            or is_node_busy
             or left_seconds < ATTEMPT_SECONDS
         ):
             pace = window.pace() if window is not None and is_slow else None
-            timeout_ms = whole_ms(self._plan_long_attempt(request, left_seconds, pace))
+            timeout_ms = whole_ms(
+                self._plan_long_attempt(request, left_seconds, pace, is_node_busy)
+            )
         # An overloaded node needs longer to report that the time is up, and nothing was done.
-        arguments["timeout_ms"] = (
-            timeout_ms - timeout_ms // 4 if request.on_attempt_end else timeout_ms
-        )
+        arguments["timeout_ms"] = timeout_ms - timeout_ms // 8 if is_node_busy else timeout_ms
         request.link = link
         request.timeout_seconds = seconds = timeout_ms / 1000 + GRACE_SECONDS
         request.deadline = now + seconds
@@ -385,19 +409,19 @@ class RequestRunner:
             request.end(error)
 
     def _plan_long_attempt(
-        self, request: Request, left_seconds: float, pace: retries.Pace | None
+        self, request: Request, left_seconds: float, pace: retries.Pace | None, is_node_busy: bool
     ) -> float:
         """Let the attempt be recalled from a silent node, and return its timeout."""
         if not request.is_stale:
             request.partitions = (self.leaders.locate(request.key).number,)
         work, before = request.work_seconds, request.timeout_seconds - GRACE_SECONDS
-        if request.on_attempt_end is not None:
-            work += EXTRA_SECONDS
+        if is_node_busy:  # a renewal does not wait there, and must soon leave a node that fails
+            work += ATTEMPT_SECONDS if request.kind == RENEWALS else BUSY_EXTRA_SECONDS
         failures = request.attempts - request.refusals
         return retries.attempt_seconds(failures, left_seconds, work, before, pace)
 
     def _start_in_new_session(self, request: Request) -> None:
-        request.free_place(None)
+        request.free_place()
         if request.kind == RENEWALS:
             request.write_attempts = WriteAttempts(self._renewal_sessions)
         self.start(request)
@@ -421,11 +445,11 @@ class RequestRunner:
             return fail(NotSent("there was no time left to send it"))
         is_repeatable = command not in commands.WRITES or bool(arguments.get("request_ids"))
         if is_repeatable:
-            seconds = min(seconds, attempt_seconds)
+            seconds = min(seconds, attempt_seconds + BUSY_EXTRA_SECONDS * link.link.is_busy)
         arguments["timeout_ms"] = whole_ms(seconds)
         call = link.call(command, arguments, seconds + GRACE_SECONDS)
         if is_repeatable and isinstance(call, Call):
-            call.partitions, call.attempts = partitions, failures
+            call.partitions, call.attempts, call.end_seconds = partitions, failures, deadline
             link.link.silence.expect_answer()
         return call
 
@@ -447,11 +471,9 @@ class RequestRunner:
         if self.seconds() < self._next_disk_query_seconds:
             return
         self._next_disk_query_seconds = self.seconds() + DISK_QUERY_SECONDS
-        if connected := [
-            each
-            for each in self.links.all()
-            if each.connection is not None and not each.link.is_busy
-        ]:
+        if self.is_overloaded:  # that is the likelier cause
+            self._next_disk_query_seconds += BUSY_SECONDS / 2
+        if connected := [each for each in self.links.all() if each.connection is not None]:
             link = connected[int(self._random() * len(connected))]
             asked = link.call(commands.DescribeDisks, {}, DISK_QUERY_SECONDS)
             asked.addCallback(lambda answer: answer["sync_ms"] / 1000)

@@ -257,7 +257,7 @@ class Window:
             return Unavailable(
                 "overloaded: the request was not sent, because earlier ones of this client used up "
                 "its time. Send fewer at once, raise timeout_seconds, or check kvcli status for an "
-                "outage"
+                "outage or an overloaded node"
             )
         return Unavailable(
             f"the request was not sent, because earlier ones fail: {trouble}",

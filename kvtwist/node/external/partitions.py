@@ -22,6 +22,7 @@ from kvtwist.core.state.steps import Commit
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Unavailable
 from kvtwist.node.external.feed import ChangeFeed
+from kvtwist.node.external.in_flight import InFlight
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.upkeep import Upkeep
 from kvtwist.node.external.watches import GatewayWatches
@@ -59,6 +60,7 @@ class ExternalPartitions:
         seconds: Callable[[], float],
     ) -> None:
         self._seconds = seconds
+        self.in_flight = InFlight(seconds)
         self._name = name
         self._engine = engine
         self._records = records
@@ -106,10 +108,12 @@ class ExternalPartitions:
             command = Write(0, *whose, command.part.operations, command.part.conditions)
         if isinstance(command, OpenSession):
             opening = Deferred.fromCoroutine(self._records.sessions.open(command))
-            opening.addCallback(request.applied).addErrback(self._failed, request)
+            self.in_flight.add(opening).addCallback(request.applied).addErrback(
+                self._failed, request
+            )
         else:
             assert isinstance(command, (Write, SinglePut)), command
-            writing = self._records.writes.write(command, is_late)
+            writing = self.in_flight.add(self._records.writes.write(command, is_late))
             writing.addCallback(self._written, request, command).addErrback(self._failed, request)
 
     def _failed(self, failure: Failure, request: ReadCallback | WriteCallback) -> None:
@@ -134,7 +138,8 @@ class ExternalPartitions:
         )
 
     def _read(self, request: ReadCallback, is_late: IsLate = never) -> None:
-        Deferred.fromCoroutine(self._get(request, is_late)).addErrback(self._failed, request)
+        reading = Deferred.fromCoroutine(self._get(request, is_late))
+        self.in_flight.add(reading).addErrback(self._failed, request)
 
     async def _get(self, request: ReadCallback, is_late: IsLate) -> None:
         (record,) = await self._records.get([request.key], request.is_stale, is_late)

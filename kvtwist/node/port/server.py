@@ -50,6 +50,7 @@ class Server(Factory):
 
     :param responders: by the kind of the caller.
     :param tls: the certificate of the node, if it has one.
+    :param is_engine_full: as for `AdmissionControl`.
     """
 
     noisy = False
@@ -67,6 +68,7 @@ class Server(Factory):
         log: RateLimitedLog,
         wall_seconds: Callable[[], float],
         tls: Tls | None = None,
+        is_engine_full: Callable[[], bool] = bool,
     ) -> None:
         self._tls = tls
         self._reactor = reactor
@@ -82,7 +84,14 @@ class Server(Factory):
         self._memory_limit = ConnectionMemoryLimit(admission.limits.all_connections_bytes_max())
         self._rate_limited_log = log
         self._run_queue = RunQueue(reactor, timeouts.seconds)
-        self._admission_control = AdmissionControl(reactor, timeouts.seconds, write_batch)
+        self._admission_control = AdmissionControl(
+            reactor,
+            timeouts.seconds,
+            write_batch,
+            self._run_queue,
+            self._announce_busy,
+            is_engine_full,
+        )
         self._sweeping = LoopingCall(self._sweep)
         self._sweeping.clock = reactor
 
@@ -108,6 +117,12 @@ class Server(Factory):
         self._admission.add(connection, host)
         connection.when_lost(lambda _: self._connection_lost(connection, host))
         return connection
+
+    def _announce_busy(self) -> None:
+        self._members.announce_busy()
+        now = self._timeouts.seconds()
+        for connection in [*self._connections]:
+            connection.send_busy_notice(now)
 
     def free_connections(self) -> int:
         """Count the connections that the node could still accept."""

@@ -241,6 +241,9 @@ class DataRequest(PendingRequest):
     def timeout_error(self) -> KvtwistError:
         return self.router.timeout_error(self)
 
+    def is_under_way(self) -> bool:
+        return self.is_sent
+
     def abandon(self) -> None:
         """The client waits no more, so no other leader is needed."""
         if self.is_proposed and (write_id := self.write_id) is not None:

@@ -74,6 +74,7 @@ from kvtwist.wire.commands import (
     Transaction,
 )
 from kvtwist.wire.connection.call import Call
+from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.retry_policy import is_retryable
@@ -389,8 +390,12 @@ class Router:
                 refused.clear()
 
     def _is_final(self, request: DataRequest, error: KvtwistError) -> bool:
-        """A leader that reports a lock has waited for as long as it could."""
-        if isinstance(error, KeyLocked) or not is_retryable(request.command, error):
+        """A leader that reports a lock or overload has waited for as long as it could."""
+        if (
+            isinstance(error, KeyLocked)
+            or is_busy(error)
+            or not is_retryable(request.command, error)
+        ):
             return True
         left_seconds = request.deadline - self.seconds()
         return request.command is Transaction and left_seconds < 2 * HEAD_START_SECONDS

@@ -24,7 +24,8 @@ INDEX_TTL_SECONDS: Final = 30 * 86_400.0
 INDEX_SECONDS: Final = 600.0
 """A client that uses a queue writes its key in the index so often."""
 INDEX_CHECK_SECONDS: Final = 0.1
-"""In between, it reads the key at most so often, because ``delete_prefix`` may have removed it."""
+"""In between, it reads the key at most so often, because ``delete_prefix`` may have removed it.
+During an overload it does not, since that would double the requests of a job."""
 
 
 @dataclass(slots=True)
@@ -76,7 +77,7 @@ class Source(NamedTuple):
         """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
         known, now = self.known, self.kv.seconds()
         is_due = now - known.indexed_seconds >= INDEX_SECONDS
-        if not is_due and now < known.next_check_seconds:
+        if not is_due and (now < known.next_check_seconds or self.kv.runner.is_overloaded):
             return succeed(None)
         known.next_check_seconds = now + INDEX_CHECK_SECONDS
         root, key = self.root, INDEX_PREFIX + self.whole.prefix
@@ -91,8 +92,10 @@ class Source(NamedTuple):
             failure.trap(KvtwistError, CancelledError)
             if failure.check(Refused):  # as by nodes of 0.3.0, which give no rights for it
                 known.next_check_seconds = inf
-            else:
+            elif known.indexed_seconds == now:  # a failed read must not add a write to an overload
                 known.indexed_seconds = -inf
+            else:
+                known.next_check_seconds = -inf
 
         return Deferred.fromCoroutine(write_if_needed()).addErrback(failed)
 

@@ -1,10 +1,10 @@
 """Limits the work that a node begins for all its clients together.
 
-A commit needs several reactor iterations, and a node that pauses for 0.3 s can lose its
-leaderships. So the node admits only as many requests in an iteration as keep that short. It learns
-this *budget* from the length of its iterations, which slow disks and links do not change.
+A commit needs several reactor iterations. So the node admits only as many requests in an iteration
+as keep that short (`kvtwist.wire.connection.budget`).
 
-1. Requests beyond the budget wait. Connections take turns, and each keeps its order.
+1. Requests beyond the budget wait. Each connection keeps its order, and the one that has had the
+   least goes first. So a client with few requests hardly waits, even if its timeout is short.
 2. A request that cannot begin within `WAIT_PART` of its timeout is refused, while its client still
    listens. That begins only once the node has been behind for a while: one pause is no overload.
 3. Urgent requests have a second budget of the same size. Beyond it, they wait like all others.
@@ -12,30 +12,36 @@ this *budget* from the length of its iterations, which slow disks and links do n
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable
+from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from kvtwist.core.state.cleanup import is_job_step
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.connection.budget import ITERATION_SECONDS, ITERATION_SECONDS_MIN, Budget
+from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.request_kinds import is_urgent, keys_of
 
-ITERATION_SECONDS: Final = 0.15
-"""Half of the pause that makes a member silent."""
 WAIT_PART: Final = 1 / 3
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
 """A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`."""
 OVERLOAD_SECONDS: Final = 5.0
 """It may then refuse requests for so long."""
-BUDGET_MIN: Final = 4.0
-BUDGET_MAX: Final = 4096.0
-BURST_MIN: Final = 64.0
-"""The budget falls below this only after an iteration that was really too long."""
+ENGINE_POLL_SECONDS: Final = 0.005
 MEASURE_EVERY: Final = 16
 """Iterations are measured after so many requests, since a timer for each would cost too much."""
+TURN_WEIGHT_MAX: Final = 16
+"""A caller begins at most so much before the next one has its turn."""
+SCAN_WEIGHT: Final = 8
 KEYS_PER_WEIGHT: Final = 4
-TRANSACTION_WEIGHT: Final = 4
+TRANSACTION_WEIGHT: Final = 8
+ITERATIONS: Final = 8
+TRANSACTION_ITERATIONS: Final = 24
+"""A request should have time for so many iterations, which is twice what it usually needs."""
+FORWARDER_SHARE: Final = 16
+"""A member that forwards requests gets the turns of so many clients."""
 
 _MANY: Final = (commands.GetMany, commands.PutMany, commands.AddMany, commands.DeleteMany)
 _SCANS: Final = (commands.Scan, commands.ScanReverse, commands.ScanMany)
@@ -45,8 +51,8 @@ CONTROLLED: Final = frozenset([each.commandName for each in _WORK])
 
 
 class _Waiting(NamedTuple):
-    arrived_at: float
-    timeout_seconds: float
+    last_start: float
+    deadline: float
     arguments: Values
     decide: Callable[[bool], None]
 
@@ -55,31 +61,46 @@ class AdmissionControl:
     """The budget of one node, and the requests that wait for it.
 
     A *caller* is any object that stands for a connection. Its own limits bound what it has waiting.
+
+    :param on_busy: called in each iteration in which a lack of CPU time causes long delays.
+    :param is_engine_full: for a gateway, whether requests must wait whatever the budget.
     """
 
-    def __init__(self, reactor: Any, seconds: Callable[[], float], batch: WriteBatch) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        seconds: Callable[[], float],
+        batch: WriteBatch,
+        reads: RunQueue,
+        on_busy: Callable[[], None],
+        is_engine_full: Callable[[], bool] = bool,
+    ) -> None:
         self._reactor = reactor
         self._seconds = seconds
         self._batch = batch
-        self._waiting: OrderedDict[object, deque[_Waiting]] = OrderedDict()
-        self._budget = BUDGET_MAX
-        self._used = self._urgent = 0
-        self._recently_used = self._began = self._last_seconds = self._behind_seconds = 0.0
-        self._overloaded_until = float("-inf")
-        self._is_measuring = False
+        self._waiting: dict[object, deque[_Waiting]] = {}
+        self._turns: dict[object, float] = {}  # for each caller, the virtual time of its next turn
+        self._turn = self._read_seconds = 0.0
+        self._is_engine_full = is_engine_full
+        self._reads = reads
+        self._on_busy = on_busy
+        self._budget = Budget()
+        self._count = self._used = self._urgent = 0
+        self._began = self._last_seconds = self._behind_seconds = 0.0
+        self._overloaded_until = self._refusing_until = float("-inf")
+        self._is_measuring = self._is_busy = False
 
     def try_admit(self, caller: object, name: bytes, arguments: Values) -> bool:
         """Return whether a request may begin at once. Otherwise let it `wait`."""
-        if self._waiting or self._used >= self._budget:
-            is_next = name == b"Touch" or caller not in self._waiting
-            if not (is_next and self._urgent < self._budget and _is_urgent(name, arguments)):
+        is_plain, limit = name in (b"Get", b"Put"), self._budget.limit
+        if self._waiting or self._used >= limit or self._is_engine_full():
+            if is_plain or self._urgent >= limit or not is_urgent(name, arguments):
                 return False
-            self._urgent += 1
             self._measure()
-            # A renewal may pass its own client's requests, but only those for other keys.
-            earlier = self._waiting.get(caller, ())
-            return not any(_uses_key(each.arguments, arguments["key"]) for each in earlier)
-        self._used += 1 if name in (b"Get", b"Put") else _weight(arguments)
+            keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
+            self._urgent += _weight(arguments) + len(earlier) // 16  # the comparisons cost too
+            return all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
+        self._used += 1 if is_plain else _weight(arguments)
         if self._used >= MEASURE_EVERY and not self._is_measuring:
             self._measure()
         return True
@@ -89,54 +110,108 @@ class AdmissionControl:
 
         The time of the wait is taken from ``timeout_ms`` in *arguments*.
         """
-        self._measure()
+        if not self._is_measuring:
+            self._measure()
         timeout_ms = arguments["timeout_ms"] or commands.REQUEST_TIMEOUT_MS
         seconds = min(timeout_ms, commands.REQUEST_TIMEOUT_MS_MAX) / 1000
-        now, ahead = self._seconds(), len(self._waiting.get(caller, ()))
-        # Before each request of this caller, all other callers have a turn.
-        iterations = 1 + ahead * max(0, len(self._waiting) - 1) / self._budget
-        expected_seconds = iterations * max(self._last_seconds, now - self._began)
+        now = self._seconds()
+        iteration_seconds = max(self._last_seconds, now - self._began)
+        ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))
+        # For each request of this caller, all other callers may begin one.
+        others = min(self._count, ahead * max(0, len(self._waiting) - 1))
+        expected_seconds = (1 + others / self._budget.limit) * iteration_seconds
         is_too_long = expected_seconds > max(ITERATION_SECONDS, WAIT_PART * seconds)
         if is_too_long and now < self._overloaded_until:
+            self._refusing_until = now + OVERLOAD_SECONDS
             decide(False)
-        else:
-            request = _Waiting(now, seconds, arguments, decide)
-            self._waiting.setdefault(caller, deque()).append(request)
+            return
+        request = _Waiting(now + WAIT_PART * seconds, now + seconds, arguments, decide)
+        self._waiting.setdefault(caller, deque()).append(request)
+        self._count += 1
+        if expected_seconds > ITERATION_SECONDS / 2 and not self._is_busy:
+            self._note_busy()
 
     def forget(self, caller: object) -> None:
         """Drop the requests of a connection that is lost."""
-        self._waiting.pop(caller, None)
+        self._count -= len(self._waiting.pop(caller, ()))
+        self._turns.pop(caller, None)
+
+    def _note_busy(self) -> None:
+        self._is_busy = True
+        self._on_busy()
 
     def _measure(self) -> None:
         if not self._is_measuring:
             self._is_measuring, self._began = True, self._seconds()
-            self._reactor.callLater(0, self._batch.run, self._next_iteration)
+            self._read_seconds = self._reads.total_seconds
+            delay = ENGINE_POLL_SECONDS if self._is_engine_full() else 0
+            self._reactor.callLater(delay, self._batch.run, self._next_iteration)
 
     def _next_iteration(self) -> None:
         now = self._seconds()
-        self._adapt(now - self._began)
-        self._detect_overload(now - self._began, now)
-        is_active = bool(self._used or self._waiting)
-        self._last_seconds = now - self._began if is_active else 0.0
-        self._used = self._urgent = 0
-        self._is_measuring = False
+        seconds, has_waiting = now - self._began, bool(self._waiting)
+        read_seconds = self._reads.total_seconds - self._read_seconds
+        is_active, excess = bool(self._used) or has_waiting, self._used - self._budget.limit
+        self._budget.adapt(
+            self._used, seconds, read_seconds, has_waiting, now < self._refusing_until
+        )
+        self._detect_overload(seconds, now)
+        self._last_seconds = seconds if is_active else 0.0
+        # A request that is larger than the budget uses up that of later iterations too.
+        self._used, self._urgent = max(0, int(excess)) if has_waiting else 0, 0
+        self._is_measuring = self._is_busy = False
+        is_slow = seconds > ITERATION_SECONDS_MIN or self._is_engine_full()
+        if is_active and is_slow and now < self._overloaded_until:
+            self._note_busy()
         if is_active:
             self._measure()
-        for caller in [*self._waiting]:
-            while caller in self._waiting and self._is_overdue(self._waiting[caller][0], now):
-                self._take(caller).decide(False)
-        while self._waiting and self._used < self._budget:
-            caller = next(iter(self._waiting))
-            self._waiting.move_to_end(caller)
-            request = self._take(caller)
-            is_admitted, seconds = not self._is_overdue(request, now), request.timeout_seconds
-            if is_admitted:
-                left_seconds = seconds - min(now - request.arrived_at, WAIT_PART * seconds)
-                request.arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
-                self._used += _weight(request.arguments)
-            request.decide(is_admitted)
+        if now < self._overloaded_until:
+            self._refuse_overdue(now)
+        self._admit_in_turns(now)
+
+    def _refuse_overdue(self, now: float) -> None:
+        for caller, requests in [*self._waiting.items()]:
+            if overdue := [each for each in requests if each.last_start < now]:
+                self._count -= len(overdue)
+                self._refusing_until = now + OVERLOAD_SECONDS
+                self._waiting[caller] = deque([each for each in requests if each.last_start >= now])
+                if not self._waiting[caller]:
+                    del self._waiting[caller]
+                for request in overdue:
+                    request.decide(False)
+
+    def _admit_in_turns(self, now: float) -> None:
+        """Admit requests of the callers that have had the least (start-time fair queueing)."""
+        turns = [(self._turns.get(each, 0.0), at, each) for at, each in enumerate(self._waiting)]
+        heapify(turns)
+        while turns and self._used < self._budget.limit and not self._is_engine_full():
+            turn, at, caller = heappop(turns)
+            if caller in self._waiting:
+                self._turn = max(self._turn, turn)
+                self._take_turn(caller, now)
+                if caller in self._waiting:
+                    heappush(turns, (self._turns[caller], at, caller))
             if self._seconds() - now > ITERATION_SECONDS:  # they cost more than earlier requests
                 break
+
+    def _take_turn(self, caller: object, now: float) -> None:
+        """Admit a few requests together, so that they share the writes and reads of a socket."""
+        requests, admitted, weight = self._waiting[caller], [], 0
+        while requests and weight < min(TURN_WEIGHT_MAX, self._budget.limit - self._used):
+            last_start, end, arguments, decide = requests.popleft()
+            left_seconds = end - min(now, last_start)
+            arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
+            weight += _weight(arguments)
+            admitted.append(decide)
+        if not requests:
+            del self._waiting[caller]
+        self._used, self._count = self._used + weight, self._count - len(admitted)
+        share = FORWARDER_SHARE if arguments.get("forwarded") else 1
+        self._turns[caller] = self._turn + weight / share
+        count = TRANSACTION_ITERATIONS if _is_transaction(arguments) else ITERATIONS
+        self._budget.note_need(left_seconds / count)
+        for decide in admitted:
+            decide(True)
 
     def _detect_overload(self, seconds: float, now: float) -> None:
         if self._waiting or seconds > ITERATION_SECONDS:
@@ -146,44 +221,16 @@ class AdmissionControl:
         if self._behind_seconds >= BEHIND_SECONDS_MAX:
             self._overloaded_until = now + OVERLOAD_SECONDS
 
-    def _is_overdue(self, request: _Waiting, now: float) -> bool:
-        end = request.arrived_at + WAIT_PART * request.timeout_seconds
-        return end < now < self._overloaded_until
 
-    def _adapt(self, seconds: float) -> None:
-        # Most of a write's work follows in later iterations, which may admit nothing.
-        self._recently_used = used = max(float(self._used), 0.75 * self._recently_used)
-        ratio = ITERATION_SECONDS / max(seconds, 1e-6)
-        if ratio < 1:
-            self._budget = max(BUDGET_MIN, min(self._budget, used) * max(0.5, ratio))
-        elif self._waiting:
-            self._budget = min(BUDGET_MAX, self._budget * min(ratio, 1.25))
-        else:
-            self._budget = min(self._budget, max(BURST_MIN, used * ratio))
-
-    def _take(self, caller: object) -> _Waiting:
-        requests = self._waiting[caller]
-        if len(requests) == 1:
-            del self._waiting[caller]
-        return requests.popleft()
-
-
-def _uses_key(arguments: Values, key: bytes) -> bool:
-    if arguments.get("key") == key or key in arguments.get("keys", ()):
-        return True
-    return any(each.key == key for each in arguments.get("operations", ()))
+def _is_transaction(arguments: Values) -> bool:
+    return "fails_early" in arguments  # no other command has it
 
 
 def _weight(arguments: Values) -> int:
-    if "fails_early" in arguments:
-        return TRANSACTION_WEIGHT
-    return 1 + len(arguments.get("keys") or ()) // KEYS_PER_WEIGHT
-
-
-def _is_urgent(name: bytes, arguments: Values) -> bool:
-    """Whether a request looks like the renewal or the release of a lock, lease, claim or hold."""
-    if name == b"ObserveKeys":
-        return bool(arguments["release"])
-    if name == b"Batch":
-        return is_job_step(arguments["conditions"], arguments["operations"])
-    return name in (b"Touch", b"Delete") and bool(arguments["version"])
+    """Estimate the cost of a request, in small puts."""
+    if "operations" in arguments:
+        base = TRANSACTION_WEIGHT if _is_transaction(arguments) else 1
+        return base + len(arguments["operations"]) // 2
+    if "keys" in arguments:
+        return 1 + len(arguments["keys"]) // KEYS_PER_WEIGHT
+    return 1 if "key" in arguments else SCAN_WEIGHT

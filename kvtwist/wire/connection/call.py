@@ -30,6 +30,7 @@ class Call(Deferred[Any]):
         flight here either, so it needs no room, and takes none from other requests.
     :ivar had_grace: whether its deadline was put off after a pause of this process. That happens
         only once: the process may pause all the time.
+    :ivar end_seconds: if the peer is busy, *deadline* may be put off until then.
     :ivar attempts: how many have failed before this one.
     :ivar partitions: a client may send it again as soon as one of these has another leader.
     """
@@ -39,6 +40,7 @@ class Call(Deferred[Any]):
     calls: Calls | None = None
     tag = b""
     size_bytes = 0
+    end_seconds = 0.0
     had_grace = False
     attempts = 0
     partitions: Sequence[int] = ()

@@ -26,8 +26,12 @@ from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.timeouts import Timeouts
 
 BUSY_TEXT: Final = "the node is overloaded; kvcli top shows where its load comes from"
-BUSY_SECONDS: Final = 30.0
-"""A peer counts as busy for so long after a refusal for lack of CPU time."""
+BUSY_SECONDS: Final = 10.0
+"""A peer counts as busy for so long after it has reported a lack of CPU time."""
+BUSY_EXTRA_SECONDS: Final = 2.5
+"""An attempt at a busy peer gets so much more time, since a wait there costs less than a retry."""
+NOTICE_TAG: Final = b"0"
+"""No request has this tag, so an error with it only says that the peer is busy."""
 
 
 class CallsInFlight:
@@ -36,6 +40,8 @@ class CallsInFlight:
     :param timeouts: ends the requests whose time is up.
     :param withdraw: removes requests from the send queue, by their tags. Returns the tags of those
         that were still there. They were not sent.
+
+    :ivar busy_until: the peer counts as short of CPU time until then.
 
     **Invariant:** this object holds a call exactly as long as its Deferred has not fired.
     """
@@ -57,7 +63,7 @@ class CallsInFlight:
         self._earliest = inf  # no call in flight has an earlier deadline
         self._last_tag = 0
         self._has_new_answer = False  # since the last `expire`: a clock for each would cost more
-        self._answered_at = self._busy_until = -inf
+        self._answered_at = self.busy_until = -inf
         self._waiting: deque[Call] = deque()
         self._waiting_large: deque[Call] = deque()
         self._in_turn: Call | None = None  # the large call that is being given room
@@ -164,14 +170,17 @@ class CallsInFlight:
         self._has_new_answer = True
         error = read_error(box.get(ERROR_CODE, b""), box.get(ERROR_DESCRIPTION, b""))
         if is_busy(error):
-            self._busy_until = self._timeouts.seconds() + BUSY_SECONDS
+            for each in () if self.is_peer_busy else self._calls.values():
+                later = min(each.deadline + BUSY_EXTRA_SECONDS, each.end_seconds)
+                each.deadline = max(each.deadline, later)
+            self.busy_until = self._timeouts.seconds() + BUSY_SECONDS
         if call is not None:
             call.failed(error)
 
     @property
     def is_peer_busy(self) -> bool:
-        """Whether the peer has lately refused a request for lack of CPU time, even too late."""
-        return self._timeouts.seconds() < self._busy_until
+        """Whether the peer has lately reported a lack of CPU time."""
+        return self._timeouts.seconds() < self.busy_until
 
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""

@@ -108,6 +108,7 @@ class Connection(Protocol):
     :param on_forbidden: called with the name of a command that the peer's rights do not allow.
     :param admission: shared by the connections of one node.
 
+    :ivar calls_in_flight: the requests of this end that wait for their answers.
     :ivar certificate: the peer's; ``None`` without TLS.
     :ivar principal: the holder of that certificate. Its rights apply to each request.
     :ivar handshake: the peer's handshake; ``None`` before its `Hello`.
@@ -148,6 +149,7 @@ class Connection(Protocol):
         )
         self._send_queue = self._writer.send_queue
         self._calls = CallsInFlight(timeouts, limits, self._send_queue.withdraw)
+        self.calls_in_flight = self._calls
         self._rate_limited_log = rate_limited_log or RateLimitedLog(_log, timeouts.seconds)
         self._requests = IncomingRequests(
             self,
@@ -256,6 +258,18 @@ class Connection(Protocol):
         idle_check.read_bytes += len(data)
         if self.drop_reason:
             return
+        queue = self._dispatcher.run_queue
+        if self._dispatcher.unparsed or (queue is not None and queue.is_exhausted):
+            self._dispatcher.postpone(data)
+            self.send_busy_notice(self._timeouts.seconds())
+            self._report_held_bytes()
+        else:
+            self._parse(data)
+
+    def _parse(self, data: bytes) -> None:
+        queue = self._dispatcher.run_queue
+        if queue is not None:
+            queue.begin()
         is_opener = self._write_batch.open()  # `run` would cost each read two more calls
         try:
             at = 0
@@ -269,6 +283,8 @@ class Connection(Protocol):
         finally:
             if is_opener:
                 self._write_batch.close()
+            if queue is not None:
+                queue.end()
 
     def divert(self, sink: Callable[[bytes], None]) -> bool:
         """Stop being an AMP connection: all bytes go to *sink*, and the caller writes to the
@@ -282,6 +298,7 @@ class Connection(Protocol):
         if is_busy or dispatcher.reader.is_inside_box or self._send_queue.is_paused:
             return False
         self._receiver = _Diversion(sink)
+        self.skip_run_queue()  # the caller pauses and resumes the transport from now on
         self.transport.unregisterProducer()
         return True
 
@@ -323,6 +340,9 @@ class Connection(Protocol):
         self._requests.resume()
         while dispatcher.has_waiting and not writer.is_full:
             self._write_batch.run(dispatcher.take_waiting)
+        if dispatcher.unparsed and not writer.is_full:
+            data, dispatcher.unparsed = dispatcher.unparsed, b""
+            self._parse(data)
         if not writer.is_full and self.transport is not None:
             self.transport.resumeProducing()
             self._close_if_done()
@@ -373,14 +393,14 @@ class Connection(Protocol):
         return self._idle_check.reads
 
     @property
-    def calls_in_flight(self) -> CallsInFlight:
-        """The requests of this end that wait for their answers."""
-        return self._calls
-
-    @property
     def unanswered(self) -> int:
         """How many requests of the peer have no answer yet, without those that are parked."""
         return self._requests.unanswered
+
+    def send_busy_notice(self, now: float) -> None:
+        """Tell a client that this node lacks CPU time, if it waits for an answer."""
+        if self._requests.unanswered or self._dispatcher.unparsed:
+            self._requests.send_busy_notice(now)
 
     def unpark(self, tag: bytes) -> None:
         """Send the empty answer to the parked request with this tag, if there is one."""
@@ -437,7 +457,7 @@ class Connection(Protocol):
         if (
             self._is_read_lost
             and not self._requests.unanswered
-            and not self._dispatcher.has_waiting
+            and not (self._dispatcher.has_waiting or self._dispatcher.unparsed)
         ):
             self.close()
 

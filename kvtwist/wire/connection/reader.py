@@ -42,6 +42,7 @@ class BoxDispatcher:
 
     :ivar run_queue: the connection waits here if the requests of one read take long. ``None``: it
         never waits.
+    :ivar unparsed: bytes that wait for the run queue. They follow the waiting boxes.
     :ivar reader: cuts the stream into boxes.
     :ivar joiner: joins fragments to boxes.
     """
@@ -64,6 +65,7 @@ class BoxDispatcher:
         self._writer = writer
         self._has_responders = has_responders
         self.run_queue: RunQueue | None = None
+        self.unparsed = b""
         self._resume = resume
         self._drop = drop
         self._drop_foreign = drop_foreign
@@ -80,7 +82,8 @@ class BoxDispatcher:
     @property
     def held_bytes(self) -> int:
         """The memory for unfinished and waiting boxes."""
-        return self.reader.held_bytes + self.joiner.reader.held_bytes + self._waiting_bytes
+        waiting_bytes = self._waiting_bytes + len(self.unparsed)
+        return self.reader.held_bytes + self.joiner.reader.held_bytes + waiting_bytes
 
     def set_limits(self, limits: BoxLimits) -> None:
         self.reader.limits = self.joiner.reader.limits = limits
@@ -99,20 +102,36 @@ class BoxDispatcher:
     def take_waiting(self) -> None:
         """Pass on the waiting boxes, as long as this end can send the answers."""
         boxes, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        queue = self.run_queue
+        if queue is not None:
+            queue.begin()
         self._take(boxes)
+        if queue is not None:
+            queue.end()
+
+    def postpone(self, data: bytes) -> None:
+        """Keep *data*, and read nothing more until the run queue reaches this connection."""
+        self.unparsed += data
+        if self.run_queue is not None and not self._writer.is_full:
+            self._writer.pause_reading()
+            self.run_queue.wait(self._resume)
 
     def clear(self) -> None:
         """Forget everything, and read nothing more."""
         self._is_over = True
-        self._waiting, self._waiting_bytes = [], 0
+        self._waiting, self._waiting_bytes, self.unparsed = [], 0, b""
         self.reader.clear()
         self.joiner.reader.clear()
 
     def _take(self, boxes: list[Box]) -> None:
         writer, queue, last = self._writer, self.run_queue, len(boxes) - 1
-        if queue is not None:
-            queue.begin()
         for at, box in enumerate(boxes):
+            # Requests that only wait for admission are no reason to refuse another.
+            if queue and self._requests.waiting and not self._requests.has_room_for(box):
+                writer.pause_reading()
+                queue.wait(self._resume)
+                self._keep_waiting(boxes[at:])
+                return
             self._box_received(box)
             if self._is_over:
                 return

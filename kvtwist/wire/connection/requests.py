@@ -59,17 +59,22 @@ from kvtwist.wire.amp.codec import Codec, Values, codec_of
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.codecs.error_codec import crosses_the_wire, write_error
 from kvtwist.wire.connection.admission_control import CONTROLLED, AdmissionControl
-from kvtwist.wire.connection.calls import busy, overloaded
+from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, NOTICE_TAG, busy, is_busy, overloaded
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.parked import ParkedRequests
 from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
+from kvtwist.wire.handshake import BUSY_NOTICES
 
 Arguments: TypeAlias = Values
 _log = Logger(namespace="kvtwist.wire")
+NOTICE_SECONDS: Final = 3.0
+"""A client is told at most so often that this node is busy."""
 _NOT_COUNTED: Final = RequestTally()
-_BUSY: Final = dict(zip((ERROR_CODE, ERROR_DESCRIPTION), write_error(busy()), strict=True))
+_BUSY: Final = write_box(
+    dict(zip((ERROR_CODE, ERROR_DESCRIPTION), write_error(busy()), strict=True))
+)
 
 
 class PendingRequest:
@@ -101,6 +106,10 @@ class PendingRequest:
     def timeout_error(self) -> KvtwistError:
         """The error for the peer when the time is up."""
         raise NotImplementedError
+
+    def is_under_way(self) -> bool:
+        """Whether a replica or another node has it, so that its answer may be near."""
+        return False
 
     def abandon(self) -> None:
         """Stop all work on it: the answer is no longer needed."""
@@ -182,12 +191,13 @@ class IncomingRequests:
     :ivar admission: decides when the peer's requests begin. With ``None``, all begin at once.
     :ivar stalled: admitted requests that wait until the peer has read earlier answers.
     :ivar unanswered: the number of requests without an answer. Parked ones do not count.
-    :ivar request_bytes: the total size of these requests, and of the parked ones.
+    :ivar waiting: how many of them have not begun.
+    :ivar request_bytes: the total size of the unanswered requests, and of the parked ones.
     """
 
     def __init__(
         self,
-        connection: object,
+        connection: Any,
         table: Responders,
         timeouts: Timeouts,
         limits: ConnectionLimits,
@@ -215,7 +225,8 @@ class IncomingRequests:
         self._is_stopping = False
         self._is_over = False
         self._arrived_at = 0.0
-        self.unanswered = 0
+        self._next_notice_at = -inf
+        self.unanswered = self.waiting = 0
         self.request_bytes = 0
 
     @property
@@ -279,19 +290,27 @@ class IncomingRequests:
         size: int,
     ) -> None:
         admission = self.admission
-        if arguments.get("forwarded"):  # the node that forwards it has admitted it
+        if arguments.get("forwarded"):
             tally = _NOT_COUNTED
-        elif (
+        if (
             admission is not None
             and codec.name in CONTROLLED
             and not admission.try_admit(self, codec.name, arguments)
         ):
             self.unanswered += 1
+            self.waiting += 1
             self.request_bytes += size
             decide = partial(self._decided, codec, responder, tally, arguments, tag, size)
             admission.wait(self, arguments, decide)
             return
         self._respond(codec, responder, tally, arguments, tag, size)
+
+    def send_busy_notice(self, now: float) -> None:
+        """Tell a client that its requests wait, before it takes them for lost and retries."""
+        handshake = self._connection.handshake
+        if now >= self._next_notice_at and handshake and BUSY_NOTICES in handshake.features:
+            self._next_notice_at = now + NOTICE_SECONDS
+            self._writer.write(pair(ERROR, NOTICE_TAG) + _BUSY)
 
     def _decided(
         self,
@@ -305,11 +324,14 @@ class IncomingRequests:
     ) -> None:
         """End the wait of a request. While the peer does not read, answers must not pile up."""
         writer, self._arrived_at = self._writer, 0.0
+        if self._is_over:
+            return
         if is_admitted and writer.is_full and (self.stalled or writer.send_queue.is_full):
             again = partial(self._decided, codec, responder, tally, arguments, tag, size)
             self.stalled.append(again)
             return
         self.unanswered -= 1
+        self.waiting -= 1
         self.request_bytes -= size
         if is_admitted:
             self._respond(codec, responder, tally, arguments, tag, size)
@@ -318,7 +340,7 @@ class IncomingRequests:
             tally.not_done += 1
             self._refused("cpu")
             if tag is not None:
-                writer.write(write_box({ERROR: tag, **_BUSY}))
+                writer.write(pair(ERROR, tag) + _BUSY)
         if writer.batched_bytes > BATCH_BYTES_MAX:
             writer.flush()
         if not self.unanswered:
@@ -488,8 +510,11 @@ class IncomingRequests:
         if self._parked.count:
             self._parked.end_overdue(inf if self._is_over else now)
         for request in [request for request in self._pending if request.deadline <= now]:
-            request.fail(request.timeout_error())
-            request.abandon()
+            # After a notice the client waits longer, and a late outcome is better than none.
+            is_awaited = now < min(self._next_notice_at, request.began) + BUSY_EXTRA_SECONDS
+            if not (is_awaited and request.is_under_way()):
+                request.fail(request.timeout_error())
+                request.abandon()
         return bool(self._pending or self._parked.count)
 
     def cancel(self) -> None:
@@ -519,6 +544,14 @@ class IncomingRequests:
         if self.unanswered and entry[0].command.requiresAnswer:
             self._check_load(size_bytes(box))
         return entry
+
+    def has_room_for(self, box: Box) -> bool:
+        """Whether *box* stays within the limits of the requests in flight, or needs no answer."""
+        try:
+            self._check_load(size_bytes(box))
+        except Overloaded:
+            return ASK not in box
+        return True
 
     def _check_load(self, size: int) -> None:
         """Raise `Overloaded` if another request of this size exceeds a limit.
@@ -555,7 +588,8 @@ class IncomingRequests:
         if not (isinstance(error, KvtwistError) and crosses_the_wire(error)):
             _log.failure("a bug: {command} failed", failure, command=_printable(name))
             error = NodeFault(f"the node failed at {_printable(name)}; its log says why")
-        if isinstance(error, Overloaded) and error.setting:
+        # If this node has forwarded the request, a busy leader has counted its own refusal.
+        if isinstance(error, Overloaded) and error.setting and not is_busy(error):
             self._refused(error.setting)
         if isinstance(error, Forbidden):
             self._forbidden(name.decode())

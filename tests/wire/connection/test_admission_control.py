@@ -4,13 +4,21 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
 from kvtwist.wire.connection.admission_control import ITERATION_SECONDS, AdmissionControl
+from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.write_batch import WriteBatch
 
 
 class AdmissionTests(SynchronousTestCase):
     def setUp(self):
         self.now, self.due, self.begun, self.refused = 0.0, [], [], []
-        self.control = AdmissionControl(self, lambda: self.now, WriteBatch())
+        self.control = AdmissionControl(
+            self,
+            lambda: self.now,
+            WriteBatch(),
+            RunQueue(self, lambda: self.now),
+            lambda: self.busy.append(self.now),
+        )
+        self.busy = []
 
     def callLater(self, _, call, *arguments):
         self.due.append(lambda: call(*arguments))
@@ -39,8 +47,9 @@ class AdmissionTests(SynchronousTestCase):
     def exhaust(self):
         """Leave a budget of eight, which is used up."""
         self.offer("x", 16)
-        self.iterate(2 * ITERATION_SECONDS)
+        self.iterate(6 * ITERATION_SECONDS)
         self.iterate()
+        self.control._budget.limit = 8.0
         self.offer("x", 8)
         self.begun.clear()
 
@@ -63,16 +72,40 @@ class AdmissionTests(SynchronousTestCase):
 
     def test_the_budget_follows_the_cost(self):
         for cost in (0.001, 0.01, 0.002):
-            for _ in range(15):
-                self.offer("a", 200)
+            for _ in range(80):
+                self.offer("a", 300)
                 self.iterate(cost * len(self.begun))
-            self.assertApproximates(cost * len(self.begun), ITERATION_SECONDS, 0.02)
+            self.assertApproximates(cost * len(self.begun), 0.19, 0.05)
 
     def test_callers_take_turns_and_keep_their_order(self):
         self.exhaust()
         self.offer("a", 50)
         self.offer("b", 2)
-        self.assertEqual(self.iterate()[:6], ["a0", "b0", "a1", "b1", "a2", "a3"])
+        self.assertEqual(self.iterate(), [f"a{each}" for each in range(9)])
+        self.assertEqual(self.iterate()[:3], ["b0", "b1", "a9"])
+
+    def test_a_caller_with_few_requests_passes_a_crowd(self):
+        self.exhaust()
+        for caller in "abcdefgh":
+            self.offer(caller, 50)
+        for _ in range(10):
+            self.iterate()
+        self.offer("z")
+        self.assertEqual(self.iterate()[0], "z0")
+
+    def test_short_timeouts_get_short_iterations(self):
+        for _ in range(80):
+            self.offer("a", 200, timeout_ms=900)
+            self.iterate(0.002 * len(self.begun))
+        self.assertApproximates(0.002 * len(self.begun), 0.08, 0.015)
+
+    def test_only_a_long_wait_is_announced(self):
+        self.exhaust()
+        self.offer("a")
+        self.assertEqual(self.busy, [])
+        self.now += 0.1
+        self.offer("a", 5)
+        self.assertEqual(self.busy, [self.now])
 
     def test_a_wait_uses_up_the_timeout(self):
         self.overload()
@@ -112,6 +145,7 @@ class AdmissionTests(SynchronousTestCase):
         self.exhaust()
         self.offer("a", 2, b"PutMany", keys=[b""] * 100)
         self.assertEqual(self.iterate(), ["a0"])
+        self.assertEqual(self.iterate(), [])
 
     def test_a_lost_connection(self):
         self.exhaust()
@@ -136,15 +170,17 @@ class AdmissionTests(SynchronousTestCase):
             self.begun.append("scan")
 
         self.exhaust()
-        for _ in range(8):
-            self.control.wait("a", {"timeout_ms": None}, scan)
+        for caller in range(8):
+            self.control.wait(caller, {"key": b"", "timeout_ms": None}, scan)
         self.assertEqual(len(self.iterate()), 2)
 
     def test_a_renewal_passes_no_request_of_its_client_for_the_same_key(self):
         self.exhaust()
         self.offer("a", key=b"k")
         self.offer("b", name=b"PutMany", keys=[b"k"])
-        self.offer("c", name=b"Transaction", key=b"other", operations=[Put(b"k", b"")])
+        self.offer(
+            "c", name=b"Transaction", key=b"other", conditions=[], operations=[Put(b"k", b"")]
+        )
         self.offer("d", key=b"other")
         for caller in "abcd":
             self.offer(caller, name=b"Touch", key=b"k", version=1)

@@ -295,16 +295,27 @@ class RunQueueTests(FlowTestCase):
         self.assertEqual(self.turns, [])
 
     def test_many_connections(self) -> None:
-        """One connection continues in each reactor iteration, and none is left out. A new
-        connection also handles only a few requests before it waits."""
+        """The waiting connections share each reactor iteration. A new connection also handles only
+        a few requests before it waits."""
         servers = [self.server(address) for address in "abc"]
         for server in servers:
             server.say(self.pings(*range(5)))
         self.assertEqual("".join(self.answered), "aaabc")
-        turns = [self.next_turn() for _ in range(5)]
-        self.assertEqual(turns, ["aa", "bbb", "ccc", "b", "c"])
+        turns = [self.next_turn() for _ in range(3)]
+        self.assertEqual(turns, ["abc", "abc", "bbcc"])
         for server in servers:
             self.assertEqual(tags(boxes_in(server.take())), [*range(5)])
+
+    def test_all_reads_of_an_iteration_share_a_limit(self) -> None:
+        """Bytes that have waited keep their order, also if their peer has closed its direction."""
+        servers = [self.server() for _ in range(30)]
+        for server in servers:
+            server.say(self.pings(0))
+        self.assertEqual(len(self.answered), 19)
+        servers[-1].protocol.dataReceived(self.pings(1))
+        servers[-1].protocol.readConnectionLost()
+        self.assertEqual(len(self.next_turn() + self.next_turn()), 12)
+        self.assertEqual(tags(boxes_in(servers[-1].take())), [0, 1])
 
     def test_a_member_never_waits(self) -> None:
         """Requests of other members never wait. Otherwise busy clients would make a leader look
@@ -334,7 +345,7 @@ class RunQueueTests(FlowTestCase):
             one.protocol.pauseProducing()
             one.protocol.resumeProducing()
         turns = [self.next_turn() for _ in range(4)]
-        self.assertEqual(turns, ["aaa", "bbb", "aaa", "b"])
+        self.assertEqual(turns, ["aabb", "aabb", "aaa", "aaa"])
 
     def test_a_connection_that_is_lost(self) -> None:
         """The waiting requests of a lost connection are not carried out."""

@@ -1,17 +1,19 @@
-"""More time for late pulses while a huge value is being replicated. Sans-I/O.
+"""More time for late pulses during an overload, or while a huge value is replicated. Sans-I/O.
 
 A node copies, checksums and stores a value in steps that its reactor cannot interrupt. If it is
 short of CPU, one step can outlast an election timeout. The elections would hit all its partitions,
-and make clients send their values again.
+and make clients send their values again. The first reactor iterations of an overload are as long.
 
-So a node that handles such a value says in its pulses that it is *busy*. While any node is, a
-member whose pulse is late is *excused*: it counts as heard, for a limited time. That only delays
-elections and check-quorum, on which no read or write relies.
+So such a node says in its pulses that it is *busy*. While any node is, a member whose pulse is
+late is *excused*: it counts as heard, for a limited time. That only delays elections and
+check-quorum, on which no read or write relies.
 """
 
 from __future__ import annotations
 
 from typing import Final
+
+from kvtwist.node.ticks import TICK_SECONDS
 
 BUSY_TICKS: Final = 60
 """The value is written again when the state is saved."""
@@ -21,19 +23,29 @@ EXCUSED_TICKS_MAX: Final = 20
 
 
 class Grace:
-    """All times are numbers of this node's ticks."""
+    """All times are in ticks.
+
+    :ivar now: also counts a few missed ticks, or an overloaded node would excuse for many seconds.
+    """
 
     def __init__(self) -> None:
-        self._busy_until = self._lasts_until = 0
+        self.now = self._busy_until = self._lasts_until = 0
+        self._ticked_at = float("inf")
 
-    def note_value(self, tick: int) -> None:
-        self._busy_until = self._lasts_until = tick + BUSY_TICKS
+    def tick(self, seconds: float) -> None:
+        ticks, self._ticked_at = (seconds - self._ticked_at) / TICK_SECONDS, seconds
+        self.now += round(max(1, min(LATE_TICKS, ticks)))
 
-    def note_busy_member(self, tick: int) -> None:
-        self._lasts_until = max(self._lasts_until, tick + EXCUSED_TICKS_MAX)
+    def note_busy(self) -> None:
+        self._busy_until = self._lasts_until = self.now + BUSY_TICKS
 
-    def is_busy(self, tick: int) -> bool:
-        return tick < self._busy_until
+    def note_busy_member(self) -> None:
+        self._lasts_until = max(self._lasts_until, self.now + EXCUSED_TICKS_MAX)
 
-    def excuses(self, tick: int, pulse_tick: int) -> bool:
-        return tick <= self._lasts_until and LATE_TICKS <= tick - pulse_tick <= EXCUSED_TICKS_MAX
+    @property
+    def is_busy(self) -> bool:
+        return self.now < self._busy_until
+
+    def excuses(self, pulse_tick: int) -> bool:
+        late_ticks = self.now - pulse_tick
+        return self.now <= self._lasts_until and LATE_TICKS <= late_ticks <= EXCUSED_TICKS_MAX

@@ -123,6 +123,7 @@ class RaftTransport:
         self._groups: Mapping[int, Group] = {}
         self._cluster_id = b""
         self.connections = MemberConnections()
+        self.connections.announce_busy = self._note_busy
         self._tick = 0
         self._pulses_at, self._pulses_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
@@ -219,7 +220,7 @@ class RaftTransport:
         ):
             peer.lane.add(group, message)
             if total_bytes(message.entries) > HUGE_BYTES:
-                self._note_huge_value()
+                self._note_busy()
         else:
             peer.small.append((group, message))
 
@@ -258,7 +259,7 @@ class RaftTransport:
             }
             if not items and self.room_bytes == 0:
                 arguments["cleanup_room"] = self.cleanup_bytes
-            if not items and self._grace.is_busy(self._tick):
+            if not items and self._grace.is_busy:
                 arguments["busy"] = True
             if not link.send_one_way(RaftMessages, arguments):
                 self._events.dropped("over tell_bytes_unsent_max")
@@ -295,15 +296,15 @@ class RaftTransport:
         return {}
 
     def _pulse_received(self, peer: _Peer, arguments: Arguments) -> None:
-        peer.pulse_tick = self._tick
+        peer.pulse_tick = self._grace.now
         if arguments.get("busy"):
-            self._grace.note_busy_member(self._tick)
+            self._grace.note_busy_member()
         self.on_room(peer.member.name, arguments.get("room"), arguments.get("cleanup_room"))
         self._send_due_pulses(PULSE_SECONDS / 2)  # ours leave at the same moment
 
     def _deliver(self, peer: _Peer, name: str, payload: bytes) -> None:
         if len(payload) > HUGE_BYTES:
-            self._note_huge_value()
+            self._note_busy()
         groups, me, streams = self._groups, self._name, peer.lane.streams
         for id, message in read_messages(payload):
             group = groups.get(id)
@@ -435,6 +436,7 @@ class RaftTransport:
     def tick(self) -> None:
         """Send pulses, and notice members that have become silent."""
         self._tick += 1
+        self._grace.tick(self._seconds())
         self._note_attempts()
         self._send_due_pulses(PULSE_SECONDS)
         if self._tick % NEWS_TICKS == 0:
@@ -442,15 +444,15 @@ class RaftTransport:
         if busy := [peer for peer in self._peers.values() if peer.lane.streams]:
             self._tick_lanes(busy)
         for name, peer in self._peers.items():
-            is_excused = self._grace.excuses(self._tick, peer.pulse_tick)
+            is_excused = self._grace.excuses(peer.pulse_tick)
             if is_excused and self._liveness.is_alive(name) and self.has_link_to(name):
                 self._liveness.heard(name, None)
                 self.on_excused(name)
         self._liveness.tick()
 
-    def _note_huge_value(self) -> None:
-        was_busy = self._grace.is_busy(self._tick)
-        self._grace.note_value(self._tick)
+    def _note_busy(self) -> None:
+        was_busy = self._grace.is_busy
+        self._grace.note_busy()
         if not was_busy:
             self.send_pulses()
 

@@ -1,0 +1,62 @@
+"""Learns how much work a node can begin in one reactor iteration. It is pure.
+
+The measure is the length of the iterations, which slow disks and links do not change. A node
+begins more in the next iteration as soon as this one ends, so a small budget never leaves it idle.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+ITERATION_SECONDS: Final = 0.15
+"""The usual target. Members that are silent for half a second lose their leaderships."""
+ITERATION_SECONDS_MIN: Final = 0.04
+"""The shortest target. Short iterations make small batches, which cost more."""
+TOLERANCE: Final = 1.5
+"""Until the node has to refuse requests, it allows longer iterations for their larger batches."""
+BUDGET_MIN: Final = 4.0
+BUDGET_MAX: Final = 4096.0
+GROWTH_PER_SECOND: Final = 0.5
+"""The cost of a request shows only after many iterations, so faster growth would overshoot."""
+BURST_MIN: Final = 64.0
+"""The budget falls below this only after an iteration that was really too long."""
+
+
+class Budget:
+    """The limit for one iteration.
+
+    :ivar limit: in the cost of small puts.
+    """
+
+    def __init__(self) -> None:
+        self.limit = BUDGET_MAX
+        self._recently_used = 0.0
+        self._needed_seconds = ITERATION_SECONDS
+
+    def note_need(self, iteration_seconds: float) -> None:
+        """Note how short the iterations must be for a request to end before its timeout."""
+        seconds = min(ITERATION_SECONDS, max(ITERATION_SECONDS_MIN, iteration_seconds))
+        self._needed_seconds += 0.1 * (seconds - self._needed_seconds)
+
+    def adapt(
+        self, used: float, seconds: float, read_seconds: float, has_waiting: bool, is_refusing: bool
+    ) -> None:
+        """Learn from an iteration.
+
+        :param read_seconds: the part of *seconds* in which the node has read from clients.
+        """
+        # Most of a write's work follows in later iterations, which may admit nothing.
+        self._recently_used = used = max(used, 0.75 * self._recently_used)
+        target_seconds = self._needed_seconds if has_waiting else ITERATION_SECONDS
+        if not is_refusing:
+            target_seconds *= TOLERANCE
+        if has_waiting:  # parsing and refusing must leave time for the admitted requests
+            target_seconds = max(target_seconds, 2 * min(ITERATION_SECONDS, read_seconds))
+        ratio = target_seconds / max(seconds, 1e-6)
+        growth = 1 + GROWTH_PER_SECOND * max(seconds, ITERATION_SECONDS_MIN)
+        if ratio < 1:
+            self.limit = max(BUDGET_MIN, min(self.limit, used) * max(0.5, ratio**0.5))
+        elif has_waiting:
+            self.limit = min(BUDGET_MAX, self.limit * min(ratio, growth))
+        else:
+            self.limit = min(BUDGET_MAX, self.limit * growth, max(BURST_MIN, used * ratio))
