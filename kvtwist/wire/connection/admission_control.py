@@ -44,7 +44,7 @@ FORWARDER_SHARE: Final = 16
 """A member that forwards requests gets the turns of so many clients."""
 
 _MANY: Final = (commands.GetMany, commands.PutMany, commands.AddMany, commands.DeleteMany)
-_SCANS: Final = (commands.Scan, commands.ScanReverse, commands.ScanMany)
+_SCANS: Final = (commands.Scan, commands.ScanReverse, commands.ScanMany, commands.ReadChanges)
 _WORK: Final[tuple[Any, ...]] = (*commands.DATA_COMMANDS, *_MANY, *_SCANS, commands.ObserveKeys)
 CONTROLLED: Final = frozenset([each.commandName for each in _WORK])
 """The names of the commands that need admission."""
@@ -89,6 +89,11 @@ class AdmissionControl:
         self._began = self._last_seconds = self._behind_seconds = 0.0
         self._overloaded_until = self._refusing_until = float("-inf")
         self._is_measuring = self._is_busy = False
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether requests wait, or the node has lately been overloaded."""
+        return bool(self._waiting) or self._seconds() < self._overloaded_until
 
     def try_admit(self, caller: object, name: bytes, arguments: Values) -> bool:
         """Return whether a request may begin at once. Otherwise let it `wait`."""

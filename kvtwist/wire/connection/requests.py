@@ -60,6 +60,7 @@ from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.codecs.error_codec import crosses_the_wire, write_error
 from kvtwist.wire.connection.admission_control import CONTROLLED, AdmissionControl
 from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, NOTICE_TAG, busy, is_busy, overloaded
+from kvtwist.wire.connection.delayed_polls import DelayedPolls
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.parked import ParkedRequests
 from kvtwist.wire.connection.request_tally import RequestTally
@@ -220,6 +221,7 @@ class IncomingRequests:
         self._deferred: dict[Deferred[Arguments], None] = {}
         self._pending: dict[PendingRequest, int] = {}  # with the size of each
         self._parked = ParkedRequests()
+        self._polls = DelayedPolls(timeouts.seconds, limits.parked_requests_max)
         self.admission: AdmissionControl | None = None
         self.stalled: deque[Callable[[bool], None]] = deque()
         self._is_stopping = False
@@ -232,7 +234,8 @@ class IncomingRequests:
     @property
     def held_bytes(self) -> int:
         """The memory for the unanswered requests, approximately."""
-        return self.request_bytes + BOX_BYTES * (self.unanswered + self._parked.count)
+        count = self.unanswered + self._parked.count
+        return self.request_bytes + self._polls.size_bytes + BOX_BYTES * count
 
     def received(self, name: bytes, box: Box) -> None:
         self._arrived_at = 0.0
@@ -302,8 +305,11 @@ class IncomingRequests:
             self.request_bytes += size
             decide = partial(self._decided, codec, responder, tally, arguments, tag, size)
             admission.wait(self, arguments, decide)
-            return
-        self._respond(codec, responder, tally, arguments, tag, size)
+        elif codec.name == b"Watch" and tag and admission is not None and admission.is_behind:
+            respond = partial(self._respond, codec, responder, tally, arguments, tag, size)
+            self._polls.add(admission, tag, size, arguments, respond)
+        else:
+            self._respond(codec, responder, tally, arguments, tag, size)
 
     def send_busy_notice(self, now: float) -> None:
         """Tell a client that its requests wait, before it takes them for lost and retries."""
@@ -498,10 +504,12 @@ class IncomingRequests:
         self._timeouts.watch(self)
 
     def unpark(self, tag: bytes) -> None:
+        self._polls.begin(tag)
         self._parked.end(tag)
 
     def stop_parking(self) -> None:
         """This end is stopping: answer the parked requests, and park no others."""
+        self._polls.begin_all()
         self._is_stopping = True
         self._parked.end_all()
 
@@ -523,6 +531,7 @@ class IncomingRequests:
         self.stalled.clear()
         if self.admission is not None:
             self.admission.forget(self)
+            self._polls.forget(self.admission)
         for answer in tuple(self._deferred):
             answer.cancel()
         self._parked.end_overdue(inf)
