@@ -118,6 +118,9 @@ class BulkRequest(Scatter, Generic[_Key]):
         """Reads return to their node's lane: each box more can be a full answer more."""
         return super().is_apart(part) if self._is_write else part.partition.is_doubtful
 
+    def is_unknown(self, index: int) -> bool:
+        return index in self._writes and self._writes[index].is_unknown
+
     def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
         """Each partition gets a share of the box, so that none uses up the room in its session."""
         chosen = sorted(parts, key=lambda each: len(each.indexes))

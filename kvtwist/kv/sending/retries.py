@@ -20,6 +20,7 @@ from kvtwist.errors import (
     Unavailable,
     WrongGeneration,
 )
+from kvtwist.wire.connection.calls import is_busy
 
 ATTEMPT_SECONDS: Final = 0.5
 GRACE_SECONDS = 0.1
@@ -84,6 +85,8 @@ def pause_seconds(failures: int, error: KvtwistError | None = None, refusals: in
         return PAUSE_SECONDS
     if failures % 2 and error is not None and lesson_of(error) == "redirected":
         return 0.0
+    if error is not None and is_busy(error):  # no `NodeLimit` paces this request
+        return PAUSE_SECONDS_MAX
     if not isinstance(error, Overloaded):
         failures -= refusals
     return backoff(failures, PAUSE_SECONDS, PAUSE_SECONDS_MAX)

@@ -32,6 +32,7 @@ from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.sending.window import Window
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import WRITES
+from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, is_busy
 
 Lane: TypeAlias = Route | Partition
 
@@ -45,6 +46,12 @@ class Part:
     failures: int = 0
     seconds: float = 0.0
     refusals: int = 0  # the failures that have not doubled the timeout
+    shares_box: bool = False  # although it has failed, because its node is busy
+
+
+def _is_overload(errors: Mapping[int, KvtwistError], failures: int) -> bool:
+    """Whether a busy node's load explains all *errors*. A first attempt is often too short."""
+    return all(map(is_busy if failures else retries.is_congestion, errors.values()))
 
 
 class Scatter:
@@ -102,7 +109,11 @@ class Scatter:
 
     def is_apart(self, part: Part) -> bool:
         """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
-        return part.partition.is_doubtful or part.failures > 0
+        return part.partition.is_doubtful or (part.failures > 0 and not part.shares_box)
+
+    def is_unknown(self, index: int) -> bool:
+        """Whether an earlier attempt may have changed the key."""
+        return False
 
     def named(self, errors: Mapping[int, KvtwistError]) -> dict[int, KvtwistError]:
         """Give each final error the name of its own key. The trace then names the first."""
@@ -242,6 +253,20 @@ class Scatter:
             window.congested(late[0], weight * len(late) // len(indexes))
         elif weight and not errors:
             window.answered(sent_at, weight)
+        if errors and route and route.link.is_busy and _is_overload(errors, failures):
+            self.begin(self._retry_together(box, errors, route))
+        else:
+            self._retry_apart(box, errors, route, seconds)
+        window.leave(weight)  # only now, so that the next box has the new guesses
+
+    def _retry_apart(
+        self,
+        box: list[Part],
+        errors: Mapping[int, KvtwistError],
+        route: Route | None,
+        seconds: float,
+    ) -> None:
+        """Note which partitions are in doubt, and retry the failed keys of each on their own."""
         for part in box:
             if not errors:
                 part.partition.is_doubtful = False
@@ -250,8 +275,7 @@ class Scatter:
             lessons = {*map(retries.lesson_of, own.values())}
             part.partition.is_doubtful = "useless" in lessons or "silent" in lessons
             if own:
-                self.begin(self.retry(replace(part, seconds=seconds), own, route))
-        window.leave(weight)  # only now, so that the next box has the new guesses
+                self.begin(self.retry(replace(part, seconds=seconds, shares_box=False), own, route))
 
     async def retry(
         self, part: Part, errors: Mapping[int, KvtwistError], asked: Route | None = None
@@ -270,6 +294,26 @@ class Scatter:
         ):
             refusals = part.refusals + (not any(map(retries.doubles_timeout, errors.values())))
             self.queue([replace(part, indexes=indexes, failures=failures, refusals=refusals)])
+
+    async def _retry_together(
+        self, box: list[Part], errors: Mapping[int, KvtwistError], asked: Route
+    ) -> None:
+        """Retry in one box, since one for each partition would multiply a busy node's load."""
+        retried, parts = {*self._retried(errors)}, []
+        for part in box:
+            part.partition.is_doubtful = False
+            self._failed_at[part.partition.number], failures = asked, part.failures + 1
+            if indexes := [at for at in part.indexes if at in retried]:
+                parts.append(replace(part, indexes=indexes, failures=failures, shares_box=True))
+        if not parts:
+            return
+        first, last_start = parts[0], self.deadline
+        self.trace.key, error = self.keys[first.indexes[0]], errors[first.indexes[0]]
+        self.trace.note_failure(first.failures, first.partition.number, asked, error)
+        if is_busy(error) and not any(map(self.is_unknown, retried)):  # or it would end unknown
+            last_start -= min(BUSY_EXTRA_SECONDS, (self.deadline - self._began) / 2)
+        if await self.runner.pause(first.failures, last_start, error):
+            self.queue(parts)
 
     def _retried(self, errors: Mapping[int, KvtwistError]) -> list[int]:
         is_cut_short = self.runner.seconds() >= self.deadline
