@@ -95,6 +95,11 @@ class RequestRunner:
         """Whether a node refuses requests for lack of CPU time."""
         return any(each.is_refusing for each in self._node_limits.values())
 
+    @property
+    def is_any_node_busy(self) -> bool:
+        """Whether a node that this client uses has lately reported a lack of CPU time."""
+        return any(each.link.is_busy for each in self._node_limits)
+
     def close(self) -> Deferred[None]:
         """Close all connections, and fail all requests."""
         links = self.links

@@ -11,6 +11,7 @@ changes together, on the versions read. After a conflict, its calls wait again.
 5. **Calls whose keys merely overlap queue only for contended keys**: those on which writes have
    lately collided. Calls that only read a common key, such as a setting, run in parallel.
    A key is no longer contended when a batch with slow functions has only read it.
+6. **While a node is busy, a call with little time left joins no commit.** It would end unknown.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ BATCH_KEYS_MAX: Final = 120
 BATCH_BYTES_MAX: Final = 1 << 20
 BATCH_SECONDS_MAX: Final = 0.1
 """A batch calls no further function when it has so many bytes to write, or has computed so long."""
+READS_PER_COMMIT: Final = 5
+"""At a busy node, a commit may take as long as so many reads."""
 CONTENDED_SECONDS: Final = 5.0
 CONTENDED_KEYS_MAX: Final = 4096
 PAUSE_ATTEMPTS: Final = 8
@@ -147,6 +150,14 @@ class _Batch(Batch[_Call]):
             self._answered(asked, None)
         return False
 
+    def shed_late_calls(self, read_seconds: float) -> None:
+        """Fail the calls as not done whose time would likely end during the commit (rule 6)."""
+        now, commit_seconds = self.group.seconds(), READS_PER_COMMIT * read_seconds
+        for each in self.calls:
+            is_late = each.deadline - now < min(commit_seconds, each.timeout_seconds / 2)
+            if is_late and each.update.view.runner.is_any_node_busy:
+                each.give_up()
+
     async def call_functions(self, records: Records) -> tuple[list[_Step], list[PendingVersion]]:
         """Returns the steps of the first calls, and a version for each of their writes."""
         versions: list[PendingVersion] = []
@@ -250,6 +261,7 @@ class UpdateBatches(GroupCommit[_Call]):
         batch.note_attempt(update.trace)
         is_retry = any(each.conflicts for each in calls)
         read = await batch.read(update.read(_keys_of(calls), batch.deadline, is_retry))
+        batch.shed_late_calls(self.seconds() - began)
         steps, versions = await batch.call_functions(dict(read))
         if len(steps) < len(calls):
             batch.calls, unasked = batch.calls[: len(steps)], batch.calls[len(steps) :]
