@@ -178,6 +178,82 @@ class SeveralLeadersTests(BusyCase):
     test_each_kind_of_call_is_retried = BusyNodeTests.test_each_kind_of_call_is_retried
 
 
+class OtherCallsTests(BusyCase):
+    def test_refused_scans_pause_for_long(self):
+        self.be_busy(10)
+        call = self.client.count("")
+        self.cluster.run(1)
+        self.assertLessEqual(self.refusals, 2)
+        self.be_busy(0)
+        self.assertEqual(self.result(call), 8)
+
+    def test_a_refused_box_is_retried_as_one(self):
+        admits = [True, False, False]
+        self.patch(AdmissionControl, "try_admit", lambda *_: admits.pop())
+        self.result(self.client.put_many(dict.fromkeys("abcdefgh", "1")))
+        self.assertEqual(admits, [])
+
+    def test_an_update_that_is_too_late_for_its_commit_is_not_done(self):
+        def wait(control, caller, arguments, decide):
+            control._note_busy()
+            self.clock.after(1.1, decide, True)
+
+        self.be_busy(20)
+        self.patch(AdmissionControl, "wait", wait)
+        update = self.client.update
+        first = update("a", lambda old: old.value + b"1")
+        late = self.client.with_timeout(4).update("a", lambda old: old.value + b"2")
+        self.cluster.run(2)
+        self.result(update("a", lambda old: old.value + b"3"))
+        self.successResultOf(first)
+        self.failureResultOf(late, NotDone)
+        self.assertEqual(self.get("a"), b"013")
+
+
+class PollTests(BusyCase):
+    def setUp(self):
+        super().setUp()
+        (self.route,) = self.client._kv.links.all()
+        self.revision, self.waiting = self.put("a", "1"), []
+        self.patch(AdmissionControl, "is_behind", True)
+        self.patch(AdmissionControl, "try_admit", lambda *given: given[2] != b"Watch")
+        self.patch(AdmissionControl, "wait", lambda *given: self.waiting.append(given[-1]))
+
+    def poll(self, timeout_ms=3000):
+        number = self.client._kv.runner.leaders.locate(b"a").number
+        arguments = {"watched": [number], "revisions": [self.revision], "timeout_ms": timeout_ms}
+        call = self.route.call(commands.Watch, arguments | {"prefix": b"a"}, 30)
+        self.cluster.run(0.3)
+        return call
+
+    def test_a_poll_waits_and_is_never_refused(self):
+        call = self.poll()
+        self.put("a", "2")
+        self.cluster.run(0.5)
+        self.assertNoResult(call)
+        self.waiting.pop()(False)
+        self.assertEqual([*self.result(call)["values"]], [b"2"])
+
+    def test_its_wait_is_a_part_of_its_timeout(self):
+        call = self.poll()
+        self.cluster.run(0.7)
+        self.waiting.pop()(True)
+        self.cluster.run(1.8)
+        self.assertNoResult(call)
+        self.cluster.run(0.5)
+        self.successResultOf(call)
+
+    def test_a_short_poll_does_not_wait(self):
+        self.successResultOf(self.poll(1))
+
+    def test_a_waiting_poll_can_be_unparked(self):
+        call = self.poll()
+        self.route.connection.send_one_way(commands.Unpark, {"tag": call.tag})
+        self.cluster.run(0.1)
+        self.successResultOf(call)
+        self.waiting.pop()(True)
+
+
 class PipelineTests(DurableCase):
     """A program without retries, at a node whose budget is small."""
 
