@@ -196,14 +196,14 @@ class OtherCallsTests(BusyCase):
     def test_an_update_that_is_too_late_for_its_commit_is_not_done(self):
         def wait(control, caller, arguments, decide):
             control._note_busy()
-            self.clock.after(1.1, decide, True)
+            self.clock.after(next(delays, 0), decide, True)
 
+        delays = iter([0.1, 0.1, 1.5, 2])  # the read and the commit of two batches
         self.be_busy(20)
         self.patch(AdmissionControl, "wait", wait)
         update = self.client.update
         first = update("a", lambda old: old.value + b"1")
-        late = self.client.with_timeout(4).update("a", lambda old: old.value + b"2")
-        self.cluster.run(2)
+        late = self.client.with_timeout(2.5).update("a", lambda old: old.value + b"2")
         self.result(update("a", lambda old: old.value + b"3"))
         self.successResultOf(first)
         self.failureResultOf(late, NotDone)
