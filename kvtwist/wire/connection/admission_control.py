@@ -186,18 +186,22 @@ class AdmissionControl:
                     request.decide(False)
 
     def _admit_in_turns(self, now: float) -> None:
-        """Admit requests of the callers that have had the least (start-time fair queueing)."""
-        turns = [(self._turns.get(each, 0.0), at, each) for at, each in enumerate(self._waiting)]
+        """Admit requests of the callers that have had the least (weighted fair queueing)."""
+        turns = [(self._end_of_turn(each), at, each) for at, each in enumerate(self._waiting)]
         heapify(turns)
         while turns and self._used < self._budget.limit and not self._is_engine_full():
-            turn, at, caller = heappop(turns)
+            _, at, caller = heappop(turns)
             if caller in self._waiting:
-                self._turn = max(self._turn, turn)
+                self._turn = max(self._turn, self._turns.get(caller, 0.0))
                 self._take_turn(caller, now)
                 if caller in self._waiting:
-                    heappush(turns, (self._turns[caller], at, caller))
+                    heappush(turns, (self._end_of_turn(caller), at, caller))
             if self._seconds() - now > ITERATION_SECONDS:  # they cost more than earlier requests
                 break
+
+    def _end_of_turn(self, caller: object) -> float:
+        """Count the next request too, so that a small one does not wait for all large ones."""
+        return self._turns.get(caller, 0.0) + _weight(self._waiting[caller][0].arguments)
 
     def _take_turn(self, caller: object, now: float) -> None:
         """Admit a few requests together, so that they share the writes and reads of a socket."""

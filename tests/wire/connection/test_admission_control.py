@@ -84,6 +84,13 @@ class AdmissionTests(SynchronousTestCase):
         self.assertEqual(self.iterate(), [f"a{each}" for each in range(9)])
         self.assertEqual(self.iterate()[:3], ["b0", "b1", "a9"])
 
+    def test_a_small_request_passes_the_large_ones_of_other_callers(self):
+        self.exhaust()
+        for caller in "abc":
+            self.offer(caller, name=b"PutMany", keys=[b""] * 100)
+        self.offer("d")
+        self.assertEqual(self.iterate(), ["d0", "a0"])
+
     def test_a_caller_with_few_requests_passes_a_crowd(self):
         self.exhaust()
         for caller in "abcdefgh":
