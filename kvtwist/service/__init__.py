@@ -283,13 +283,15 @@ class Node(Service):
         if self._port is not None:
             return
         factory = (
-            PlainPort(self._accept)
+            PlainPort(self._reactor, self._accept, self._free_connections)
             if self._tls is None
             else SecurePort(
                 self._reactor, self._tls, self._accept, self._on_refused, self._free_connections
             )
         )
         self._port = listen(self._reactor, self._config.listen, factory, "--addr")
+        if isinstance(factory, PlainPort):
+            factory.listening_port = self._port
 
     def _accept(self, address: object, principal: Principal) -> Connection | None:
         """Pass a connection on to the server, which does not exist yet when the node starts to

@@ -31,11 +31,39 @@ REPEAT_SECONDS = 0.2
 
 
 class Port:
-    """An open port: an IListeningPort."""
+    """An open port: an IListeningPort.
 
-    def __init__(self, host: Host, port: int) -> None:
+    :ivar numberAccepts: once it is set, an iteration accepts only so many connections, as in
+        Twisted. The others wait in the backlog.
+    """
+
+    def __init__(self, host: Host, port: int, backlog: int = 50) -> None:
         self._host = host
         self._port = port
+        self._backlog_max = backlog
+        self._backlog: deque[SimulatedTransport] = deque()
+        self.numberAccepts: int | None = None
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._backlog) >= self._backlog_max
+
+    def add_to_backlog(self, end: SimulatedTransport) -> None:
+        if not self._backlog:
+            self._host.callLater(0, self._accept)
+        self._backlog.append(end)
+
+    def _accept(self) -> None:
+        factory = self._host.ports.get(self._port)
+        for _ in range(min(len(self._backlog), self.numberAccepts or 1)):
+            end = self._backlog.popleft()
+            protocol = None if factory is None else factory.buildProtocol(end.getPeer())
+            was_open = end.is_open
+            end.attach(protocol)
+            if protocol is not None and not was_open:
+                protocol.connectionLost(Failure(ConnectionLost()))
+        if self._backlog:
+            self._host.callLater(0, self._accept)
 
     def stopListening(self) -> Deferred[None]:
         self._host.ports.pop(self._port).doStop()
@@ -83,13 +111,19 @@ class Connector:
         if self._port not in there.ports:
             self.fail(ConnectionRefusedError())
             return
+        port = there.listening.get(self._port)
+        if port is not None and port.is_full:
+            return
         self._end()
         mine, theirs = SimulatedTransport(here), SimulatedTransport(there)
         mine.other, theirs.other = theirs, mine
         peer = IPv4Address("TCP", here.ip, 0)
         factory = there.ports[self._port]
         network.counts["connections"] += 1
-        there.callLater(0, lambda: theirs.attach(factory.buildProtocol(peer)))
+        if port is not None and port.numberAccepts:
+            port.add_to_backlog(theirs)
+        else:
+            there.callLater(0, lambda: theirs.attach(factory.buildProtocol(peer)))
         mine.attach(self._factory.buildProtocol(self.getDestination()))
 
     def fail(self, error: Exception) -> None:

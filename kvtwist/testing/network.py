@@ -139,6 +139,7 @@ class Host:
         self.is_frozen = False
         self.slow_seconds = 0.0
         self.has_power = True
+        self.listening: dict[int, Port] = {}
         self.ports: dict[int, Any] = {}
         self.transports: dict[SimulatedTransport, None] = {}
         self._clock = network.clock
@@ -211,7 +212,8 @@ class Host:
             raise CannotListenError(interface, port, OSError(98, "Address already in use"))
         factory.doStart()
         self.ports[port] = factory
-        return Port(self, port)
+        self.listening[port] = Port(self, port, backlog)
+        return self.listening[port]
 
     def connectTCP(
         self, host: str, port: int, factory: Any, timeout: float = 30, bindAddress: Any = None
@@ -250,3 +252,4 @@ class Host:
         self._ended.clear()
         self._late.clear()
         self.ports.clear()
+        self.listening.clear()

@@ -46,6 +46,11 @@ _AMP_FIRST_BYTE: Final = b"\0"
 _NO_CERTIFICATE: Final = "this node needs a certificate: use --cert=FILE"
 
 
+def places_for(free_connections: int) -> int:
+    """Count the callers that may wait for a connection."""
+    return min(PLACES, max(PLACES_MIN, free_connections))
+
+
 def _refusal(text: str) -> bytes:
     """An error as the answer to the first request: its tag is ``1`` in our client and in stock
     AMP."""
@@ -101,7 +106,7 @@ class SecurePort(Factory):
         return caller
 
     def _is_full(self) -> bool:
-        return len(self.callers) >= min(PLACES, max(PLACES_MIN, self._free_connections()))
+        return len(self.callers) >= places_for(self._free_connections())
 
     def _make_room(self) -> None:
         [(host, _)] = Counter(self.callers.values()).most_common(1)

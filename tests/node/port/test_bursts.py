@@ -3,11 +3,13 @@
 from random import Random
 
 from twisted.internet.defer import DeferredList
+from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.node.limits import Limits
 from kvtwist.tls_transport import TlsTransport
+from kvtwist.wire.amp.boxes import write_box
 from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCluster
@@ -79,3 +81,32 @@ class BurstTests(SynchronousTestCase):
         self.found(1, slowness=17.0, limits=Limits().for_files_max(256))
         self.assertEqual(len(self.errors_of_burst(270, 0.0, 5.0)), 270 - 127)
         self.cluster.network.result_of(self.earlier.put("a", "c"))
+
+    def test_a_flood_of_connections_leaves_time_for_clients_and_a_returning_member(self):
+        self.found(3, slowness=10.0)
+        network, answered = self.cluster.network, set()
+        host = network.host(CLIENT_IP)
+
+        class Impatient(Protocol):
+            def connectionMade(self):
+                self.transport.write(write_box({b"_ask": b"1", b"_command": b"DescribeTopology"}))
+                host.callLater(1.0, self.transport.abortConnection)
+
+            def dataReceived(self, data):
+                answered.add(self)
+
+        factory = ClientFactory.forProtocol(Impatient)
+        for at in range(1500):
+            host.callLater(at / 500, host.connectTCP, ip_of(1), PORT, factory)
+        server = self.cluster.nodes[1].server
+        members = server.load().members
+        network.run(1.5)
+        network.result_of(self.earlier.put("a", "c"))
+        for end in [*self.hosts[0].transports]:
+            if end.other.host is self.hosts[1]:
+                end.abortConnection()
+        answered.clear()
+        network.run(1.0)
+        self.assertLess(self.cores[0].longest_seconds, 0.25)
+        self.assertEqual(server.load().members, members)
+        self.assertGreater(len(answered), 20)
