@@ -92,7 +92,7 @@ class RequestRunner:
 
     @property
     def is_overloaded(self) -> bool:
-        """Whether a node refuses requests for lack of CPU time."""
+        """Whether a node is so busy that it refuses requests."""
         return any(each.is_refusing for each in self._node_limits.values())
 
     @property

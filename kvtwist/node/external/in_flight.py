@@ -32,7 +32,7 @@ class InFlight:
     def add(self, request: Deferred[Any]) -> Deferred[Any]:
         """Count *request* until it fires, and return it."""
         if not self._count:
-            self._progress_at = self._seconds()
+            self._note_progress()
         self._count += 1
         return request.addBoth(self._ended)
 
@@ -46,8 +46,11 @@ class InFlight:
     def _ended(self, result: object) -> object:
         self._count -= 1
         if not isinstance(result, Failure):
-            self._progress_at = now = self._seconds()
-            self._answered_at.append(now)
-            while self._answered_at[0] < now - LATENCY_SECONDS:
-                self._answered_at.popleft()
+            self._note_progress()
+            self._answered_at.append(self._progress_at)
         return result
+
+    def _note_progress(self) -> None:
+        self._progress_at = now = self._seconds()
+        while self._answered_at and self._answered_at[0] < now - LATENCY_SECONDS:
+            self._answered_at.popleft()
