@@ -97,6 +97,8 @@ class RestartTests(DurableCase):
         for kept in (0, 1, 2, 1000):
             for number in range(20):
                 self.put(f"key-{number}", f"{kept}")
+                if number == 9:  # so half of the keys are in the saved state, and half in the log
+                    self.cluster.run(SAVE_TICKS * TICK_SECONDS)
             self.cluster.crash(1, kept)
             self.restart()
             for number in range(20):
