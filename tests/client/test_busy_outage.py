@@ -2,8 +2,21 @@
 
 from itertools import cycle, islice
 
-from kvtwist.errors import NotDone, OutcomeUnknown
+from kvtwist.errors import NotDone, OutcomeUnknown, Unavailable
 from tests.client.test_busy_nodes import BusyCase
+
+
+class CutOffNodeTests(BusyCase):
+    size, groups = 3, "one"
+
+    def test_a_short_call_leaves_a_busy_node_that_knows_no_leader(self):
+        self.be_busy(0.05)
+        self.put("a", "1")
+        partition = self.client._kv.runner.leaders.locate(b"a")
+        busy, call = partition.route, self.client.with_timeout(1).get("a")
+        busy.link.recall(call, Unavailable("there is no leader"))
+        self.assertIsNot(partition.route, busy)
+        self.assertEqual(self.result(call).value, b"1")
 
 
 class DeadPartitionTests(BusyCase):

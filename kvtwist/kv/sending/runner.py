@@ -193,7 +193,8 @@ class RequestRunner:
             self._limit_of(route, request)  # so that *request* has a place to give up
             # A busy node may need longer than a short attempt, and no other node would be faster.
             is_short = not request.attempts and request.timeout_seconds < BUSY_EXTRA_SECONDS
-            if not (route.link.is_busy and is_short and retries.lesson_of(error) == "useless"):
+            is_late = isinstance(error, OutcomeUnknown) and retries.lesson_of(error) == "useless"
+            if not (route.link.is_busy and is_short and is_late):
                 self.leaders.learn(self.leaders.locate(request.key), route, error)
         try:
             self._check_retryable(request, error)
