@@ -102,6 +102,7 @@ class Controller:
         self._is_running = True
 
     def stop(self) -> None:
+        self._follower.stop()
         if self._is_running:
             self._is_running = False
             self._gossip.stop()

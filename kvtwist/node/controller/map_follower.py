@@ -40,11 +40,15 @@ class MapFollower:
         self._host = host
         self._revocations = revocations
         self._on_fatal_error = on_fatal_error
-        self._is_saving = False
+        self._is_saving = self._is_stopped = False
         self._store.on_reopened(self._store_reopened)
 
     def start(self) -> None:
         self._peers.on_refusal = self._refused
+
+    def stop(self) -> None:
+        """Ignore the maps that are still on their way, because the store closes."""
+        self._is_stopped = True
 
     def follow(self, topology: Topology) -> None:
         """Save a map if it is later than that of this node, and then work with it.
@@ -54,7 +58,7 @@ class MapFollower:
         node stays with its map, and gets the later one again. Revocations wait for no disk.
         """
         self._revocations.hear(topology.revoked)
-        if self._is_saving or not self._is_later(topology):
+        if self._is_stopped or self._is_saving or not self._is_later(topology):
             return
         try:
             self._cluster.check_membership(topology)
