@@ -71,11 +71,14 @@ class AdmissionTests(SynchronousTestCase):
         self.assertEqual(self.due, [])
 
     def test_the_budget_follows_the_cost(self):
-        for cost in (0.001, 0.01, 0.002):
-            for _ in range(80):
-                self.offer("a", 300)
-                self.iterate(cost * len(self.begun))
-            self.assertApproximates(cost * len(self.begun), 0.19, 0.05)
+        """Requests are refused only with the shorter timeout."""
+        for timeout_ms, seconds in ((60_000, 1.5 * ITERATION_SECONDS), (3000, ITERATION_SECONDS)):
+            for cost in (0.002, 0.01, 0.004):
+                for _ in range(60):
+                    self.offer("a", 200, timeout_ms=timeout_ms)
+                    self.iterate(cost * len(self.begun))
+                self.assertApproximates(cost * len(self.begun), seconds, 0.02)
+                self.control.forget("a")
 
     def test_callers_take_turns_and_keep_their_order(self):
         self.exhaust()
