@@ -24,6 +24,8 @@ PREFIX_DELETES_MAX: Final = 1000
 COUNT_SECONDS: Final = 1.0
 OVERLOADED_SECONDS: Final = 10.0
 """A node reports overload for so long after it has refused a request for lack of CPU time."""
+OVERLOAD_WARNING_SECONDS: Final = 60.0
+"""The log gets at most one warning of an overload in this time."""
 CALLERS_MAX: Final = 3
 """So many security events of one sort have their own details in a second."""
 DETAIL_CHARACTERS_MAX: Final = 200
@@ -64,7 +66,7 @@ class NodeEvents:
         self._counting: Any = None
         self._waiting: dict[Deferred[None], None] = {}
         self._waking: Any = None
-        self._overloaded_until = float("-inf")
+        self._overloaded_until = self._next_warning_at = float("-inf")
         self.latest = 0
         self.groups: Mapping[int, Group] = {}
         self.shared_partitions = 1
@@ -208,7 +210,16 @@ class NodeEvents:
         """The node has refused a request or a connection: over *limit*."""
         self._count("refused", ("limit", limit))
         if limit == "cpu":
-            self._overloaded_until = self._seconds() + OVERLOADED_SECONDS
+            self._note_overload()
+
+    def _note_overload(self) -> None:
+        now = self._seconds()
+        self._overloaded_until = now + OVERLOADED_SECONDS
+        if now >= self._next_warning_at:
+            self._next_warning_at = now + OVERLOAD_WARNING_SECONDS
+            _log.warn(
+                "this node is overloaded, and refuses requests for lack of CPU time: see kvcli top"
+            )
 
     @property
     def is_overloaded(self) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.task import Clock
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__
@@ -47,6 +48,15 @@ class NodeEventsTests(SynchronousTestCase):
         self.assertEqual((missed.number, missed.kind, missed.fields), (5, "missed", {"count": 3}))
         self.assertEqual((oldest.number, oldest.kind), (6, "stopping"))
         self.assertEqual(self.events.after(5)[0], oldest)
+
+    def test_an_overload_is_logged_once_a_minute(self) -> None:
+        for limit, count in (("connections_max", 0), ("cpu", 2)):
+            with capturedLogs() as lines:
+                for _ in range(100):
+                    self.events.refused(limit)
+                    self.clock.advance(1.0)
+            self.assertEqual([each["log_level"] for each in lines], [LogLevel.warn] * count)
+        self.assertRegex(formatEvent(lines[0]), "overloaded.*kvcli top")
 
     def test_counted(self) -> None:
         """Many refusals are one event a second for each limit."""
