@@ -19,7 +19,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.rights import ALL_KEYS, Kind, Principal
 from kvtwist.core.state.commands import encode
 from kvtwist.core.state.steps import ABORT, Resolve
-from kvtwist.errors import ConfigurationError, Forbidden, ManyFailed, Unavailable
+from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused, ManyFailed, Unavailable
 from kvtwist.node.port.secure_port import PLACES, SecurePort
 from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import ERROR_CODE
@@ -128,6 +128,20 @@ class KeyTests(SecureCase):
         self.assertEqual([*error.results], ["app:1"])
         self.assertIsInstance(error.errors["user:42"], Forbidden)
         self.assertEqual(self.get("user:42"), b"alice")
+
+
+class FrozenNodeTests(SecureCase):
+    size = 1
+
+    def test_a_timeout_of_tls_reaches_a_program_only_as_text(self) -> None:
+        self.cluster.network.host(ip_of(1)).freeze()
+        client = self.cluster.client(timeout_seconds=8.0)
+        error = self.assertRaises(Unavailable, self.result, client.get("a"))
+        self.assertIn("no answer in the TLS handshake", str(error))
+        while error is not None:
+            self.assertNotIsInstance(error, HelloRefused)
+            self.assertNotIn("cert", str(error))
+            error = error.__cause__ or error.__context__
 
 
 class NameTests(SecureCase):
