@@ -81,9 +81,6 @@ class Application:
         except (Exception, SystemExit) as error:
             if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
                 raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-            if self._default.seems_unset:
-                self._default.is_replaceable = False
-                return self.load(target)  # the module may insist on the variable
             traceback.print_exc()
             raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
         try:
@@ -102,10 +99,11 @@ class Application:
 
     def warn_of_conflicting_settings(self) -> None:
         """Log where the application's own clients may have other settings than the worker."""
-        if self._default.seems_unset:
+        if self._default.may_hide_a_setting:
             write_record(
-                f"the application has found {PEERS_VARIABLE} unset, so its own clients may not use "
-                f"the worker's default {self._first_peers}: set the variable, or pass --peers",
+                f"the application has found the worker's default {PEERS_VARIABLE}="
+                f"{self._first_peers}, which may hide its own setting: "
+                "set the variable, or pass --peers",
                 None,
             )
         if self._default.was_read and self._invocation.peers != self._first_peers:

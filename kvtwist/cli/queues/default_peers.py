@@ -1,12 +1,14 @@
 """Gives an application the worker's default peers, but lets its import set others.
 
-``KVTWIST_PEERS`` contains the default from the start. ``load_dotenv()`` and its like keep a
-variable that exists, so ``in`` and ``setdefault`` treat the default as missing during an import.
+``KVTWIST_PEERS`` contains the default from the start. ``load_dotenv()`` and ``setdefault`` keep a
+variable that exists, so the default seems missing to them during an import. All other code finds
+it, because applications rely on that.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -17,7 +19,7 @@ from kvtwist.client.client import PEERS_VARIABLE
 class DefaultPeers:
     """What the application's imports have done with the default.
 
-    :ivar is_replaceable: whether ``in`` and ``setdefault`` treat the variable as missing.
+    :ivar is_replaceable: whether python-dotenv and ``setdefault`` treat the variable as missing.
     :ivar was_read: whether an import has looked the default up by name, as ``Client()`` does.
     """
 
@@ -26,13 +28,13 @@ class DefaultPeers:
         self.was_read = self._was_tested = self._is_copying = False
 
     @property
-    def seems_unset(self) -> bool:
-        """Whether ``in`` has reported the variable as missing, and no import has set it since."""
+    def may_hide_a_setting(self) -> bool:
+        """Whether ``in`` has found the default, and no import has replaced it since."""
         return self._was_tested and self.is_replaceable
 
     @contextmanager
     def replaceable(self) -> Iterator[None]:
-        """In this block, code that sets only missing variables can set ``KVTWIST_PEERS``."""
+        """In this block, python-dotenv and ``setdefault`` can set ``KVTWIST_PEERS``."""
         environ = os.environ
         original: Any = type(environ)
         if not self.is_replaceable or original is dict:  # a test has replaced `os.environ`
@@ -58,8 +60,9 @@ class DefaultPeers:
                 peers.is_replaceable &= key != PEERS_VARIABLE
 
             def __contains__(self, key: object) -> bool:
-                peers._was_tested |= is_default(key)
-                return not is_default(key) and bool(super().__contains__(key))
+                is_dotenv = sys._getframe(1).f_globals.get("__package__") == "dotenv"
+                peers._was_tested |= is_default(key) and not is_dotenv
+                return not (is_default(key) and is_dotenv) and bool(super().__contains__(key))
 
             # A copy, as `load_dotenv()` makes, lists the names and then looks each up once.
             def __iter__(self) -> Any:
@@ -77,7 +80,7 @@ class DefaultPeers:
                 return super().get(key, default)
 
             def setdefault(self, key: str, value: str) -> object:
-                if key not in self:
+                if is_default(key) or key not in self:
                     self[key] = value
                 return self[key]
 

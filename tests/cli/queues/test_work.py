@@ -121,12 +121,14 @@ class ArgumentTests(SynchronousTestCase):
             self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
 
     def test_an_import_that_insists_on_the_variable_gets_the_default(self):
-        source = "assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
-        self.assertEqual(self.peers_after(source), [8001, 8001])
+        source = "del os.environ['ONCE']; assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
+        self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
 
     def test_the_first_setting_of_a_missing_variable_wins(self):
         kind = type(os.environ)
-        line = "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':{}'\n".format
+        line = (
+            "import dotenv, io; dotenv.load_dotenv(None, io.StringIO('KVTWIST_PEERS=:{}'))\n".format
+        )
         with self.assertNoLogs("kvtwist"):
             self.assertEqual(self.peers_after(f"{line(2)}{line(3)}kv = Client()"), [2, 2])
         self.assertIs(type(os.environ), kind)
@@ -145,12 +147,15 @@ class ArgumentTests(SynchronousTestCase):
             with self.assertNoLogs("kvtwist"):
                 self.assertEqual(self.peers_after(source), [2, 2])
 
-    def test_an_import_that_uses_a_fallback_without_setting_it_causes_a_warning(self):
-        """python-decouple reads ``.env`` in this way."""
-        source = "kv = Client(None if 'KVTWIST_PEERS' in os.environ else ':2')"
-        with self.assertLogs("kvtwist") as logs:
-            self.assertEqual(self.peers_after(source), [8001, 2])
-        self.assertIn("set the variable, or pass --peers", logs.output[0])
+    def test_an_import_that_tests_for_the_variable_finds_the_default_and_causes_a_warning(self):
+        """python-decouple reads ``.env`` in the first way."""
+        for source in (
+            "kv = Client(None if 'KVTWIST_PEERS' in os.environ else ':2')",
+            "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':2'\nkv=Client()",
+        ):
+            with self.assertLogs("kvtwist") as logs:
+                self.assertEqual(self.peers_after(source), [8001, 8001])
+            self.assertIn("set the variable, or pass --peers", logs.output[0])
 
     def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
         for flag in ("peers=:3", "cert=", "cluster-id="):
