@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.uber.org/zap"
 )
 
 const (
@@ -116,7 +117,11 @@ func check(err error) {
 }
 
 func dial(endpoints ...string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: requestTimeout})
+	// The client would warn of each failed call, and the callers already count or report those.
+	logging := zap.NewProductionConfig()
+	logging.Level.SetLevel(zap.ErrorLevel)
+	config := clientv3.Config{Endpoints: endpoints, DialTimeout: requestTimeout, LogConfig: &logging}
+	client, err := clientv3.New(config)
 	check(err)
 	return client
 }
