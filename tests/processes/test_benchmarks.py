@@ -78,6 +78,13 @@ class BenchmarkTests(SynchronousTestCase):
         self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
         self.assertRegex(output, r"with its guard: [1-9]")
 
+    def test_idle_connections_and_a_burst(self) -> None:
+        idle = self.output_of("connections.py idle --clients 3 --seconds 0.05")
+        self.assertRegex(idle, r"with 3 idle clients: nodes \d.*\nmemory")
+        self.assertIn(
+            "failures: 0\n", self.output_of("connections.py burst --clients 3 --timeout 30")
+        )
+
     def test_the_crowd_counts_the_election_after_a_kill(self) -> None:
         if len(os.sched_getaffinity(0)) < 2:
             self.skipTest("the crowd needs two cores")
