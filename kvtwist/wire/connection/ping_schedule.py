@@ -1,7 +1,7 @@
 """Decides when a link pings its peer, and counts the pings that the peer has not answered.
 
 A node pings its few peers regularly. Thousands of clients would keep a node busy that way, so a
-client pings on demand.
+client pings only while nothing arrives, and rarely if it is idle and the node asks for that.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import Final
 
 from kvtwist.wire.connection.connection import Connection
 
-KEEPALIVE_SECONDS: Final = 3.75
-"""A client pings at the first tick after it has sent nothing for so long, which is within 4.25 s.
+BUSY_KEEPALIVE_SECONDS: Final = 3.75
+"""An overloaded node gets a ping at the first tick after the client has sent nothing for so long.
 Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``."""
 RARE_KEEPALIVE_SECONDS: Final = 7.75
 """The same if the node has asked for rare pings."""
@@ -48,23 +48,24 @@ class RegularPings:
             return 0
         return (self._ticks - self._first_unheard_tick) // self.ticks_per_interval
 
-    def take_ping(self, needs_answer: bool) -> bool:
+    def take_ping(self, needs_answer: bool, is_rare: bool) -> bool:
         """Return whether the link must send a ping now.
 
         :param needs_answer: whether the link wants to hear from the peer even without a call.
+        :param is_rare: whether an idle connection gets only the pings that keep it open.
         """
         if self._first_unheard_tick is not None:
             return (self._ticks - self._first_unheard_tick) % self.ticks_per_interval == 0
-        if is_due := self._is_due(needs_answer):
+        if is_due := self._is_due(needs_answer, is_rare):
             self._first_unheard_tick = self._ticks
         return is_due
 
-    def _is_due(self, needs_answer: bool) -> bool:
+    def _is_due(self, needs_answer: bool, is_rare: bool) -> bool:
         return True
 
 
 class PingsOnDemand(RegularPings):
-    """Pings only if calls wait while nothing arrives, or to keep an idle connection open.
+    """Pings only while nothing arrives, or to keep the connection open.
 
     With two ticks in an interval, a node that freezes during a call still gets its ping within one
     interval, and no read has to look at the clock.
@@ -74,17 +75,15 @@ class PingsOnDemand(RegularPings):
 
     def __init__(self, connection: Connection, seconds: Callable[[], float]) -> None:
         super().__init__(connection, seconds)
-        is_rare = connection.handshake is not None and connection.handshake.wants_rare_pings
-        self._keepalive_seconds = RARE_KEEPALIVE_SECONDS if is_rare else KEEPALIVE_SECONDS
         self._sent_at = self._ticked_at = seconds()
         self._waiting_ticks = 0  # in a row, with calls in flight and no read between them
 
-    def take_ping(self, needs_answer: bool) -> bool:
-        if is_due := super().take_ping(needs_answer):
+    def take_ping(self, needs_answer: bool, is_rare: bool) -> bool:
+        if is_due := super().take_ping(needs_answer, is_rare):
             self._sent_at = self._seconds()
         return is_due
 
-    def _is_due(self, needs_answer: bool) -> bool:
+    def _is_due(self, needs_answer: bool, is_rare: bool) -> bool:
         in_flight, now = self._connection.calls_in_flight, self._seconds()
         calls = in_flight.all()
         # A read alone does not show that the node hears the client: it may be a slow download.
@@ -97,8 +96,11 @@ class PingsOnDemand(RegularPings):
         ticks_max = self.ticks_per_interval
         if in_flight.is_peer_busy and not any(each.may_be_parked for each in calls):
             ticks_max += BUSY_EXTRA_TICKS
+        keepalive_seconds = RARE_KEEPALIVE_SECONDS if is_rare else BUSY_KEEPALIVE_SECONDS
         return (
-            self._waiting_ticks >= ticks_max
-            or now - self._sent_at >= self._keepalive_seconds
+            # Even without calls, because the next one should not go to a frozen node.
+            not (self._has_heard or is_rare or in_flight.is_peer_busy)
+            or self._waiting_ticks >= ticks_max
+            or now - self._sent_at >= keepalive_seconds
             or (needs_answer and self.has_interval_ended)
         )
