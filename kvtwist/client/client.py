@@ -166,6 +166,7 @@ class Client(Recipes, HasTypedViews):
 
         self._kv = KV(reactor, connect, random, timeout_seconds)
         self._kv.prefix, self._kv.links.on_call = prefix, on_call
+        self._kv.runner.leaders.maps.note_timeout(timeout_seconds)
         self._followers: list[Follower] = []
 
     def __repr__(self) -> str:
@@ -812,6 +813,7 @@ class Client(Recipes, HasTypedViews):
         """Return this client on another view of its connections."""
         client = copy(self)
         client._kv = kv
+        kv.runner.leaders.maps.note_timeout(kv.timeout_seconds)
         return client
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:

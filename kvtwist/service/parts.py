@@ -223,6 +223,7 @@ def _responders(
         uptime_ms=shared.uptime_ms,
         wall_seconds=shared.environment.wall_seconds,
         security_notice=shared.environment.security_notice,
+        wants_rare_pings=lambda: assembly.admission.wants_rare_pings,
     )
     tunnels = Tunnels(
         shared.environment.reactor,

@@ -270,7 +270,7 @@ class CommandTests(SynchronousTestCase):
                 "Ping": [],
                 "Tunnel": ["is_here"],
                 "Unpark": [],
-                "GetEpoch": ["epoch"],
+                "GetEpoch": ["epoch", "wants_rare_pings?"],
                 "ReadClock": ["wall_ms"],
                 "Fragment": [],
                 "GetBootstrapState": [

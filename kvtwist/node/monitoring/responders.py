@@ -72,6 +72,7 @@ class StatusResponders:
         uptime_ms: Callable[[], int],
         wall_seconds: Callable[[], float],
         security_notice: Callable[[], str],
+        wants_rare_pings: Callable[[], bool],
     ) -> None:
         self._cluster = cluster
         self._handshakes = handshakes
@@ -84,13 +85,17 @@ class StatusResponders:
         self._uptime_ms = uptime_ms
         self._wall_seconds = wall_seconds
         self._security_notice = security_notice
+        self._wants_rare_pings = wants_rare_pings
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {
             commands.Ping: lambda _, __: {},
             commands.GetBootstrapState: lambda _, __: write_view(self._cluster.view()),
             commands.DescribeTopology: lambda _, __: self._topology(),
-            commands.GetEpoch: lambda _, __: {"epoch": self._epoch()},
+            commands.GetEpoch: lambda _, __: {
+                "epoch": self._epoch(),
+                "wants_rare_pings": self._wants_rare_pings() or None,
+            },
             commands.ReadClock: lambda _, __: {"wall_ms": int(self._wall_seconds() * 1000)},
             commands.Status: self._status,
             commands.DescribeReplicas: self._describe,

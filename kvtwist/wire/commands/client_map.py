@@ -68,10 +68,16 @@ class DescribeTopology(amp.Command):
 
 
 class GetEpoch(amp.Command):
-    """Ask for the ``epoch`` of the node's map: 0 if it has none. That costs less than the map."""
+    """Ask for the ``epoch`` of the node's map: 0 if it has none. That costs less than the map.
+
+    ``wants_rare_pings`` says whether `Hello` would now answer with the feature ``rare-pings``.
+    """
 
     arguments: ClassVar[Pairs] = []
-    response: ClassVar[Pairs] = [(b"epoch", Natural())]
+    response: ClassVar[Pairs] = [
+        (b"epoch", Natural()),
+        (b"wants_rare_pings", amp.Boolean(optional=True)),
+    ]
     errors: ClassVar[Errors] = ANY_ERRORS
 
 

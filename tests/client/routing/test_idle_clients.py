@@ -48,6 +48,14 @@ class ManyClientsTests(IdleCase):
     def setUp(self):
         self.patch(admission, "RARE_PINGS_CONNECTIONS_MIN", 0)
 
+    def test_a_client_with_a_short_timeout(self):
+        self.start(timeout_seconds=0.5)
+        self.assert_a_frozen_leader_is_avoided()
+
+    def test_a_view_with_a_short_timeout(self):
+        self.start(lambda kv: kv.with_timeout(0.5))
+        self.assert_a_frozen_leader_is_avoided()
+
     def test_a_frozen_leader_costs_one_attempt(self):
         self.start()
         self.network.host(self.leader).freeze()

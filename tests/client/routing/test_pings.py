@@ -60,6 +60,16 @@ class PingTests(SynchronousTestCase):
         self.network.run(40.0)
         self.assertEqual((self.sent, self.sent_to_other), ([Ping] * 5, [GetEpoch] * 5))
 
+    def test_pings_follow_the_number_of_connections(self):
+        self.patch(admission, "RARE_PINGS_CONNECTIONS_MIN", 100)
+        self.start()
+        for threshold, pings in ((0, 0), (100, 16)):
+            self.patch(admission, "RARE_PINGS_CONNECTIONS_MIN", threshold)
+            self.network.run(16.0)
+            self.sent_to_other.clear()
+            self.network.run(16.0)
+            self.assertEqual(self.sent_to_other.count(Ping), pings)
+
     def test_answers_replace_pings(self):
         for _ in range(30):
             self.network.result_of(self.kv.get(self.key))
