@@ -36,8 +36,8 @@ COMPILED = {
     "wire": "rate_limited_log request_id",
     "wire/codecs": "fast_codec raft_codec",
     "wire/amp": "boxes codec",
-    "wire/connection": "admission_control budget calls direct_write idle_check limits reader "
-    "request_tally requests run_queue send_queue timeouts write_batch writer",
+    "wire/connection": "admission_control budget byte_budget calls direct_write idle_check "
+    "limits reader request_tally requests run_queue send_queue timeouts write_batch writer",
     "node/partitions": "callbacks expiry memory_bulk",
     "node/membership": "liveness witness",
     "node/port": "memory_limit",

@@ -46,7 +46,7 @@ class View:
         self.links = links
         self.runner = RequestRunner(reactor, links, random, timeout_seconds)
         self.calls = NodeCalls(self.runner)
-        self.pages = ScanPages(self.calls, self.runner.seconds)
+        self.pages = ScanPages(self.calls, self.runner.call_limit, self.runner.seconds)
         self.hot_transactions = HotTransactions(self.runner, random)
         self.protected: dict[bytes, Callable[[str], None]] = {}
         self.caches: dict[type, Any] = {}

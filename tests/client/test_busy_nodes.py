@@ -15,7 +15,7 @@ class BusyCase(DurableCase):
         self.result(self.client.put_many(dict.fromkeys("abcdefgh", "0")))
         self.clock, self.busy_until, self.refusals = self.cluster.network.clock, 0.0, 0
 
-        def wait(control, caller, arguments, decide):
+        def wait(control, caller, arguments, size, decide):
             self.refusals += 1
             self.clock.after(0.1, decide, False)
 
@@ -79,14 +79,14 @@ class BusyNodeTests(BusyCase):
         calls = [self.client.increment("a").addErrback(lambda _: None) for _ in range(100)]
         self.cluster.run(0.75)
         (limit,) = self.client._kv.runner._node_limits.values()
-        limit._paused_until = 0  # a pause can end between two ticks
+        limit._limit._paused_until = 0  # a pause can end between two ticks
         limit._waiting[0].cancel()
         for call in calls:
             self.result(call)
         self.assertEqual(self.get("a"), b"99")
 
     def test_after_a_notice_a_late_answer_needs_no_retry(self):
-        def wait(control, caller, arguments, decide):
+        def wait(control, caller, arguments, size, decide):
             self.refusals += 1
             control._note_busy()
             self.clock.after(2, decide, True)
@@ -187,6 +187,15 @@ class OtherCallsTests(BusyCase):
         self.be_busy(0)
         self.assertEqual(self.result(call), 8)
 
+    def test_the_index_of_queues_is_completed_after_the_overload(self):
+        self.be_busy(0.05)
+        self.put("a", "1")
+        for count in (1, 3):
+            for name in "xyz":
+                self.result(self.client.queue(name).put(""))
+            self.assertEqual(self.result(self.client.count("kvtwist-index:")), count)
+            self.cluster.run(11)
+
     def test_a_refused_box_is_retried_as_one(self):
         admits = [True, False, False]
         self.patch(AdmissionControl, "try_admit", lambda *_: admits.pop())
@@ -194,7 +203,7 @@ class OtherCallsTests(BusyCase):
         self.assertEqual(admits, [])
 
     def test_an_update_that_is_too_late_for_its_commit_is_not_done(self):
-        def wait(control, caller, arguments, decide):
+        def wait(control, caller, arguments, size, decide):
             control._note_busy()
             self.clock.after(next(delays, 0), decide, True)
 

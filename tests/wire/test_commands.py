@@ -205,15 +205,15 @@ class CommandTests(SynchronousTestCase):
                 "WoundTransaction": ["partition", "index", "timeout_ms", "forwarded", "relay"],
                 "ReadTransactions": ["partition", "timeout_ms", "forwarded", "relay"],
                 "OpenSession": ["key", "idle_ms"],
-                "GetMany": ["keys", "consistency"],
+                "GetMany": ["keys", "consistency", "is_continued"],
                 "ObserveKeys": [
                     "keys", "wanted", "versions", "is_tentative", "may_forward", "hold",
                     "waited_ms",
-                    "release", "timeout_ms", "forwarded",
+                    "release", "timeout_ms", "forwarded", "is_continued",
                 ],
-                "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
-                "AddMany": ["keys", "values", "request_ids", "ttl_ms"],
-                "DeleteMany": ["keys", "request_ids"],
+                "PutMany": ["keys", "values", "request_ids", "ttl_ms", "is_continued"],
+                "AddMany": ["keys", "values", "request_ids", "ttl_ms", "is_continued"],
+                "DeleteMany": ["keys", "request_ids", "is_continued"],
                 "Scan": [
                     "partition", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
                 ],
@@ -223,7 +223,7 @@ class CommandTests(SynchronousTestCase):
                 "ScanMany": [
                     "numbers", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
                     "bounds", "reverse", "separator", "prefix_bytes", "count_ms", "passes_locks",
-                    "value_sizes",
+                    "value_sizes", "is_continued",
                 ],
                 "ReadChanges": [
                     "numbers", "revisions", "times", "starts", "ends", "keys_only", "advances",

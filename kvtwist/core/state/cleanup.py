@@ -18,6 +18,8 @@ from kvtwist.core.state.steps import Begin, Commit, Prepare, size_bytes
 
 HOLDER: Final = re.compile(rb"(\S{1,255}) (\d{1,10}) [0-9a-f]{16}")
 """`kvtwist.recipes.acquisition.unique_name`. Nothing else tells a lock from another key."""
+QUEUE_MARK: Final = b":kvtwist-queue{"
+"""Each key of a queue contains this."""
 JOB_STEP_BYTES_MAX: Final = 32 << 10
 LOCK_BYTES_MAX: Final = 256
 LOCK_TTL_MS_MAX: Final = 60_000
@@ -47,7 +49,7 @@ def is_job_step(conditions: Sequence[VersionCondition], operations: Sequence[Ope
     """
     for condition in conditions:
         key = condition.key
-        if key.endswith(_FENCES) and b":kvtwist-queue{" in key and condition.version != ABSENT:
+        if key.endswith(_FENCES) and QUEUE_MARK in key and condition.version != ABSENT:
             place = key[: key.rindex(b":") + 1]
             if any(each.key.startswith(place) for each in operations):
                 return size_bytes(conditions, operations) <= JOB_STEP_BYTES_MAX

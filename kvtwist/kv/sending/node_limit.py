@@ -3,8 +3,7 @@
 The windows cannot do that: each keeps two places, so hundreds of clients still send thousands of
 requests, and even refusing those would take all the node's time.
 
-1. The limit begins at the attempts in flight. Refusals and slow answers lower it, and other
-   answers raise it. Below one, the client pauses between its attempts.
+1. The limit begins at the attempts in flight (`kvtwist.kv.sending.adaptive_limit`).
 2. Requests are sent in the order of their first attempts. Urgent ones pass those for other keys.
 3. A refused write is not sent again if it could overwrite a later one in this limit.
 4. A request that has too little time left for its answer fails unsent.
@@ -20,26 +19,18 @@ from typing import Final
 
 from kvtwist.core.state.operations import Get, Increment
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
+from kvtwist.kv.sending.adaptive_limit import CALM_SECONDS, AdaptiveLimit
 from kvtwist.kv.sending.request import Outcome, Request
-from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RESERVE_SECONDS, TIMEOUT_PART
 from kvtwist.wire import commands
-from kvtwist.wire.connection.budget import ITERATION_SECONDS
-from kvtwist.wire.connection.calls import BUSY_SECONDS, BUSY_TEXT, is_busy
+from kvtwist.wire.connection.calls import BUSY_TEXT, is_busy
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.request_kinds import is_urgent, keys_of
 from kvtwist.wire.retry_policy import CONDITION_ERRORS
 
-LIMIT_MIN: Final = 1 / 8
-PAUSE_SECONDS_MAX: Final = 2.0
-PROMPT_SECONDS_MAX: Final = 0.5
-CALM_SECONDS: Final = 5.0
-"""The limit doubles in each round trip while answers are prompt, or so long after a refusal."""
 SKIPPED_MAX: Final = 32
 """So many requests for a hot key are passed over, which bounds the time of a search."""
 LOOK_SECONDS: Final = 0.5
 """All waiting requests are checked so often, and when the time of one is up."""
-PLACE_SECONDS_MIN: Final = 1.5
-"""An attempt keeps its place for so long, or for `LATENCIES_TO_ANSWER` if that is longer."""
 
 _turns = count(1)
 
@@ -64,8 +55,7 @@ class NodeLimit:
         self._send = send
         self._has_moved = has_moved
         self._random = random
-        self._refused_at = self._paused_until = self._waited_at = self._next_look_at = -inf
-        self._latency_seconds = 0.0
+        self._waited_at = self._next_look_at = -inf
         self._sent_at: dict[Request, float] = {}
         self._waiting: list[Request] = []
         self._urgent: list[Request] = []
@@ -75,7 +65,7 @@ class NodeLimit:
                 request.turn = request.turn or next(_turns)
                 self._enter(request, request.sent_at)
         self._short = {*self._sent_at}  # their attempts are too short for a busy node
-        self._limit = float(max(1, len(self._sent_at)))
+        self._limit = AdaptiveLimit(len(self._sent_at), random)
 
     @property
     def has_waiting(self) -> bool:
@@ -89,7 +79,7 @@ class NodeLimit:
     @property
     def is_refusing(self) -> bool:
         """Whether the node has refused a request lately."""
-        return self._timeouts.seconds() < self._refused_at + BUSY_SECONDS
+        return self._limit.is_refusing(self._timeouts.seconds())
 
     def wait(self, request: Request) -> None:
         """Send *request* in its turn, or fail it. `Request.free_place` ends its attempt."""
@@ -117,7 +107,7 @@ class NodeLimit:
 
     def close(self) -> None:
         """Let all waiting requests go on, so that they fail like the client's others."""
-        self._limit, self._paused_until = inf, -inf
+        self._limit = AdaptiveLimit(inf, self._random)
         for request in self._remove(lambda _: True):
             self._release(request, self._timeouts.seconds())
         self._timeouts.forget(self)
@@ -148,15 +138,12 @@ class NodeLimit:
         was_short = request in self._short
         self._short.discard(request)
         if isinstance(outcome, KvtwistError) and is_busy(outcome):
-            self._refused_at, self._latency_seconds = now, max(seconds, self._latency_seconds)
-            if self._limit > 2 or not was_short:
-                self._resize(request, -min(1.0, self._limit / 2), now, seconds)
+            shrinks = self._limit.places > 2 or not was_short
+            self._limit.refused(now, seconds, request.allowed_seconds, shrinks)
             self.wait(request)
             return
         if isinstance(outcome, (dict, *CONDITION_ERRORS)):
-            self._latency_seconds = max(seconds, 0.75 * self._latency_seconds)
-            if self.has_waiting or self._limit < 1:
-                self._resize(request, self._step(request, now, seconds), now, seconds)
+            self._limit.answered(now, seconds, request.allowed_seconds, self.has_waiting)
         if isinstance(outcome, dict | OutcomeUnknown) and self.has_waiting:
             overtaken = [
                 each
@@ -167,30 +154,16 @@ class NodeLimit:
                 _shed(each)
         self._drain()
 
-    def _step(self, request: Request, now: float, seconds: float) -> float:
-        """Return the change of the limit after an answer that has taken *seconds*."""
-        prompt_seconds = min(PROMPT_SECONDS_MAX, TIMEOUT_PART * request.allowed_seconds)
-        if seconds < prompt_seconds or now > self._refused_at + CALM_SECONDS:
-            return 1.0
-        if seconds > 2 * prompt_seconds and self._limit >= 2:  # refusals would be next
-            return -0.25
-        return 0.25 / max(1.0, self._limit)
-
-    def _resize(self, request: Request, change: float, now: float, attempt_seconds: float) -> None:
-        self._limit = max(LIMIT_MIN, self._limit + change)
-        if self._limit < 1:
-            seconds = max(attempt_seconds, ITERATION_SECONDS) * (1 / self._limit - 1)
-            seconds = min(seconds, PAUSE_SECONDS_MAX, request.allowed_seconds / 3)
-            self._paused_until = now + seconds * (0.5 + self._random())
-
     def _drain(self) -> None:
         """Sending a request may end it, which frees its place. The running loop sees that."""
         now = self._timeouts.seconds()
-        if self._is_draining or now < self._paused_until:
+        if self._is_draining:
             return
         self._is_draining = True
         try:
-            while self._has_room(now) and (request := self._take_next()) is not None:
+            while self._limit.has_room(now, self._sent_at.values()):
+                if (request := self._take_next()) is None:
+                    break
                 self._release(request, now)
         finally:
             self._is_draining = False
@@ -209,16 +182,6 @@ class NodeLimit:
                     return None
         return None
 
-    def _has_room(self, now: float) -> bool:
-        """An overdue attempt does not count: it waits for a lock, or its partition is down."""
-        seconds = max(PLACE_SECONDS_MIN, LATENCIES_TO_ANSWER * self._latency_seconds)
-        taken, long_ago = len(self._sent_at), now - seconds
-        for sent_at in self._sent_at.values():
-            if sent_at >= long_ago:
-                break
-            taken -= 1
-        return taken + 1 <= max(1.0, self._limit)
-
     def _release(self, request: Request, now: float) -> None:
         if request.called or request.is_cancelled:
             return
@@ -229,10 +192,7 @@ class NodeLimit:
             self._send(request)
 
     def _is_late(self, request: Request, now: float) -> bool:
-        reserve_seconds = min(RESERVE_SECONDS, TIMEOUT_PART * request.allowed_seconds)
-        if self.is_refusing:
-            reserve_seconds = max(reserve_seconds, LATENCIES_TO_ANSWER * self._latency_seconds)
-        seconds = min(request.allowed_seconds / 2, reserve_seconds)
+        seconds = self._limit.reserve_seconds(now, request.allowed_seconds)
         left_seconds = request.end_seconds - now
         return left_seconds < seconds and (left_seconds <= 0 or not _goes_first(request))
 

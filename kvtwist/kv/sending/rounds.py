@@ -47,6 +47,7 @@ class Round(Scatter):
             raise TooLarge(text, limit=KEYS_MAX, actual=len(keys))
         super().__init__(runner, trace, ObserveKeys, keys, deadline)
         self.is_urgent = "hold" in options or "release" in options
+        self.has_results = before is not None
         self._wanted = wanted
         self._before: dict[bytes, Observation] = before.found if before else {}
         self._options = options
@@ -85,6 +86,7 @@ class Round(Scatter):
         if is_apart:
             arguments["may_forward"] = True
         if self._before:
+            arguments["is_continued"] = self.runner.call_limit.is_refusing or None
             arguments["versions"] = [self._before[key].version for key in keys]
         work = work_seconds(len(keys), sum(map(len, keys)))
         return arguments, 1 + len(keys) // KEYS_PER_WEIGHT, work

@@ -1,14 +1,13 @@
 """Queues the pages of a client's scans, so that a thousand scans are slow instead of failing.
 
 Each partition has its own queue, and reads of several share one. The timeout of a read counts only
-while those before it in its queue fail.
+while those before it in its queue fail, or nodes are overloaded.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse
@@ -22,11 +21,13 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
+from kvtwist.kv.sending.call_limit import CallLimit
 from kvtwist.kv.sending.node_calls import NodeCalls
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
+from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
 PAGES_MAX: Final = 8
@@ -52,6 +53,7 @@ class _Read:
     timeout_seconds: float
     trace: Trace
     reading: Deferred[Pages] | None = None
+    has_answer: bool = False
 
     def cancel(self, _: Deferred[Pages]) -> None:
         if self.reading is not None:
@@ -77,7 +79,8 @@ class _Queue:
 class ScanPages:
     """Reads the pages of all scans of one client."""
 
-    def __init__(self, calls: NodeCalls, seconds: Callable[[], float]) -> None:
+    def __init__(self, calls: NodeCalls, limit: CallLimit, seconds: Callable[[], float]) -> None:
+        self._limit = limit
         self._calls = calls
         self._seconds = seconds
         self._queues: defaultdict[int, _Queue] = defaultdict(_Queue)
@@ -114,11 +117,23 @@ class ScanPages:
                     answer.errback(Failure(queue.trouble))
                     continue
             queue.in_flight += 1
-            ask = partial(self._ask, read)
-            asking = self._calls.ask_leaders([*read.bounds], ask, seconds, read.trace)
-            read.reading = Deferred.fromCoroutine(asking)
+            read.reading = Deferred.fromCoroutine(self._read_in_turn(read, seconds))
             read.reading.addBoth(self._ended, name, answer, read.trace)
         queue.is_draining = False
+
+    async def _read_in_turn(self, read: _Read, seconds: float) -> Pages:
+        began, ask = self._seconds(), partial(self._ask, read)
+        if self._limit.is_refusing:
+            began, seconds = read.began, read.timeout_seconds
+        await self._limit.enter(read, began, began + seconds)
+        seconds -= round(self._seconds() - began, 1)  # errors name it
+        try:
+            pages = await self._calls.ask_leaders([*read.bounds], ask, seconds, read.trace)
+        except Exception:  # not `finally`, which the garbage collector would run, too
+            self._limit.leave(read, False)
+            raise
+        self._limit.leave(read, True)
+        return pages
 
     def _ended(self, result: Any, name: int, answer: Deferred[Pages], trace: Trace) -> None:
         queue = self._queues[name]
@@ -136,9 +151,19 @@ class ScanPages:
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
-        with suppress(UnknownCommand):
-            return await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
-        pages: list[Paged] = []
+        if read.has_answer:
+            arguments = arguments | {"is_continued": True}
+        try:
+            pages = await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
+        except UnknownCommand:
+            pages = []
+        except KvtwistError as error:
+            if is_busy(error):
+                self._limit.note_refusal(read)
+            raise
+        else:
+            read.has_answer = True
+            return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
             asking = (self._ask_old(read, address, each, max(0.0, seconds)) for each in some)

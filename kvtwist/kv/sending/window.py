@@ -33,6 +33,7 @@ from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.kv.sending.retries import Pace
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
+from kvtwist.wire.request_kinds import BYTES_PER_WEIGHT
 
 WRITES, READS, STALE_READS, RENEWALS = range(4)
 """These have separate windows: their latencies differ, and each can work while another does not.
@@ -42,8 +43,6 @@ START_TOTAL = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
 START_MIN: Final = 2
 """No window is smaller. With one place, a put would wait for all round trips of a transaction."""
-BYTES_PER_WEIGHT: Final = 2048
-"""So many bytes of values cost a cluster about as much as one more write."""
 RETRYING_MAX: Final = 128
 """While so much weight of a window is in its retries, it admits no probe."""
 QUEUEING_SECONDS: Final = 0.1

@@ -24,8 +24,10 @@ INDEX_TTL_SECONDS: Final = 30 * 86_400.0
 INDEX_SECONDS: Final = 600.0
 """A client that uses a queue writes its key in the index so often."""
 INDEX_CHECK_SECONDS: Final = 0.1
-"""In between, it reads the key at most so often, because ``delete_prefix`` may have removed it.
-During an overload it does not, since that would double the requests of a job."""
+"""In between, it reads the key at most so often, because ``delete_prefix`` may have removed it."""
+OVERLOAD_INDEX_SECONDS: Final = 10.0
+"""During an overload it only writes, and at most so often for all its queues together. Otherwise
+the index would get as many requests as the jobs."""
 
 
 @dataclass(slots=True)
@@ -77,8 +79,12 @@ class Source(NamedTuple):
         """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
         known, now = self.known, self.kv.seconds()
         is_due = now - known.indexed_seconds >= INDEX_SECONDS
-        if not is_due and (now < known.next_check_seconds or self.kv.runner.is_overloaded):
+        if not is_due and now < known.next_check_seconds:
             return succeed(None)
+        if self.kv.runner.is_overloaded:
+            if not is_due or now < self.kv.caches.get(Source, -inf):
+                return succeed(None)
+            self.kv.caches[Source] = now + OVERLOAD_INDEX_SECONDS
         known.next_check_seconds = now + INDEX_CHECK_SECONDS
         root, key = self.root, INDEX_PREFIX + self.whole.prefix
 

@@ -40,6 +40,7 @@ from kvtwist.wire.batches import (
 from kvtwist.wire.commands.common import (
     ANY_ERRORS,
     CONSISTENCY,
+    CONTINUED,
     DATA,
     DATA_ERRORS,
     Errors,
@@ -282,10 +283,13 @@ class GetMany(amp.Command):
 
     An answer has at most 1 MiB of values, except that the first value may be longer. The keys
     beyond this limit have the error ``OVERLOADED``. Ask for them again.
+
+    In all commands for many keys, ``is_continued`` (optional) says that another part of the same
+    call has succeeded. An overloaded node prefers such a request.
     """
 
     makeArguments: ClassVar[Any] = classmethod(make_arguments)
-    arguments: ClassVar[Pairs] = [(b"keys", Blobs()), *DATA, CONSISTENCY]
+    arguments: ClassVar[Pairs] = [(b"keys", Blobs()), *DATA, CONSISTENCY, CONTINUED]
     response: ClassVar[Pairs] = [
         (b"versions", Numbers()),
         (b"values", Blobs()),
@@ -324,6 +328,7 @@ class ObserveKeys(amp.Command):
         (b"waited_ms", Natural(optional=True)),
         (b"release", Natural(optional=True)),
         *DATA,
+        CONTINUED,
     ]
     response: ClassVar[Pairs] = [
         (b"values", Blobs()),
@@ -350,6 +355,7 @@ class PutMany(amp.Command):
         (b"request_ids", Blob(optional=True, former_name=b"onces")),
         *DATA,
         _TTL,
+        CONTINUED,
     ]
     response: ClassVar[Pairs] = [
         (b"versions", Numbers()),
@@ -372,6 +378,7 @@ class AddMany(amp.Command):
         (b"request_ids", Blob(optional=True)),
         *DATA,
         _TTL,
+        CONTINUED,
     ]
     response: ClassVar[Pairs] = PutMany.response
     errors: ClassVar[Errors] = _WRITE_ERRORS
@@ -388,6 +395,7 @@ class DeleteMany(amp.Command):
         (b"keys", Blobs()),
         (b"request_ids", Blob(optional=True)),
         *DATA,
+        CONTINUED,
     ]
     response: ClassVar[Pairs] = PutMany.response
     errors: ClassVar[Errors] = _WRITE_ERRORS

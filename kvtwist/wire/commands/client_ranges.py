@@ -15,6 +15,7 @@ from kvtwist.wire.amp.arguments import NUMBERS_MAX, Blob, Blobs, Natural, Number
 from kvtwist.wire.commands.common import (
     ANY_ERRORS,
     CONSISTENCY,
+    CONTINUED,
     Errors,
     Pairs,
     error_codes,
@@ -126,6 +127,7 @@ class ScanMany(amp.Command):
         (b"count_ms", Natural(optional=True)),
         (b"passes_locks", amp.Boolean(optional=True)),
         (b"value_sizes", amp.Boolean(optional=True)),
+        CONTINUED,
     ]
     response: ClassVar[Pairs] = [*_PAGES, (b"locked", Blobs(optional=True))]
     errors: ClassVar[Errors] = ANY_ERRORS | error_codes(Unavailable)

@@ -38,6 +38,7 @@ DATA: Pairs = [
     (b"forwarded", amp.Boolean(optional=True)),
 ]
 CONSISTENCY: Pair = (b"consistency", Natural(optional=True))
+CONTINUED: Pair = (b"is_continued", amp.Boolean(optional=True))
 MEMBER: Pairs = [
     (b"name", amp.Unicode()),
     (b"identity", amp.Unicode()),

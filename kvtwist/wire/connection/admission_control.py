@@ -1,13 +1,14 @@
 """Limits the work that a node begins for all its clients together.
 
 A commit needs several reactor iterations. So the node admits only as many requests in an iteration
-as keep that short (`kvtwist.wire.connection.budget`).
+as keep that short (`kvtwist.wire.connection.budget`), and only as many bytes as it can replicate.
 
 1. Requests beyond the budget wait. Each connection keeps its order, and the one that has had the
    least goes first. So a client with few requests hardly waits, even if its timeout is short.
 2. A request that cannot begin within `WAIT_PART` of its timeout is refused, while its client still
    listens. That begins only once the node has been behind for a while: one pause is no overload.
-3. Urgent requests have a second budget of the same size. Beyond it, they wait like all others.
+3. Urgent requests have a further budget of the same size for each command, so that the steps of
+   jobs delay no renewal. Beyond it, they wait like all others.
 """
 
 from __future__ import annotations
@@ -19,10 +20,21 @@ from typing import Any, Final, NamedTuple
 
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.connection.budget import ITERATION_SECONDS, ITERATION_SECONDS_MIN, Budget
+from kvtwist.wire.connection.budget import (
+    ITERATION_SECONDS,
+    ITERATION_SECONDS_MIN,
+    Budget,
+)
+from kvtwist.wire.connection.byte_budget import ITERATION_BYTES, ByteBudget
 from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.write_batch import WriteBatch
-from kvtwist.wire.request_kinds import is_urgent, keys_of
+from kvtwist.wire.request_kinds import (
+    BYTES_PER_WEIGHT,
+    estimate_weight,
+    is_transaction,
+    is_urgent,
+    keys_of,
+)
 
 WAIT_PART: Final = 1 / 3
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
@@ -34,9 +46,8 @@ MEASURE_EVERY: Final = 16
 """Iterations are measured after so many requests, since a timer for each would cost too much."""
 TURN_WEIGHT_MAX: Final = 16
 """A caller begins at most so much before the next one has its turn."""
-SCAN_WEIGHT: Final = 8
-KEYS_PER_WEIGHT: Final = 4
-TRANSACTION_WEIGHT: Final = 8
+READ_ITERATIONS: Final = 5
+"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
 ITERATIONS: Final = 8
 TRANSACTION_ITERATIONS: Final = 24
 """A request should have time for so many iterations, which is twice what it usually needs."""
@@ -55,6 +66,7 @@ class _Waiting(NamedTuple):
     deadline: float
     arguments: Values
     decide: Callable[[bool], None]
+    size: int
 
 
 class AdmissionControl:
@@ -85,7 +97,9 @@ class AdmissionControl:
         self._reads = reads
         self._on_busy = on_busy
         self._budget = Budget()
-        self._count = self._used = self._urgent = 0
+        self._count = self._used = 0
+        self._bytes = ByteBudget()
+        self._urgent: dict[bytes, int] = {}  # the weight in this iteration, by command
         self._began = self._last_seconds = self._behind_seconds = 0.0
         self._overloaded_until = self._refusing_until = float("-inf")
         self._is_measuring = self._is_busy = False
@@ -95,22 +109,28 @@ class AdmissionControl:
         """Whether requests wait, or the node has lately been overloaded."""
         return bool(self._waiting) or self._seconds() < self._overloaded_until
 
-    def try_admit(self, caller: object, name: bytes, arguments: Values) -> bool:
+    def try_admit(self, caller: object, name: bytes, arguments: Values, size: int = 0) -> bool:
         """Return whether a request may begin at once. Otherwise let it `wait`."""
         is_plain, limit = name in (b"Get", b"Put"), self._budget.limit
-        if self._waiting or self._used >= limit or self._is_engine_full():
-            if is_plain or self._urgent >= limit or not is_urgent(name, arguments):
+        is_spent = self._used >= limit or self._bytes.is_spent
+        if self._waiting or is_spent or self._is_engine_full():
+            if is_plain or self._urgent.get(name, 0) >= limit or not is_urgent(name, arguments):
                 return False
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
-            self._urgent += _weight(arguments) + len(earlier) // 16  # the comparisons cost too
+            weight = estimate_weight(arguments) + len(earlier) // 16  # the comparisons cost too
+            self._urgent[name] = self._urgent.get(name, 0) + weight
             return all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
-        self._used += 1 if is_plain else _weight(arguments)
-        if self._used >= MEASURE_EVERY and not self._is_measuring:
+        self._used += 1 if is_plain else estimate_weight(arguments)
+        if name != b"Get":
+            self._bytes.add(caller, size)
+        if not self._is_measuring and (self._used >= MEASURE_EVERY or size > ITERATION_BYTES // 16):
             self._measure()
         return True
 
-    def wait(self, caller: object, arguments: Values, decide: Callable[[bool], None]) -> None:
+    def wait(
+        self, caller: object, arguments: Values, size: int, decide: Callable[[bool], None]
+    ) -> None:
         """Call *decide* once, with whether the request may begin. It must raise nothing.
 
         The time of the wait is taken from ``timeout_ms`` in *arguments*.
@@ -119,20 +139,24 @@ class AdmissionControl:
             self._measure()
         timeout_ms = arguments["timeout_ms"] or commands.REQUEST_TIMEOUT_MS
         seconds = min(timeout_ms, commands.REQUEST_TIMEOUT_MS_MAX) / 1000
-        now = self._seconds()
+        now, wait_seconds = self._seconds(), WAIT_PART * seconds
+        if "consistency" in arguments:  # a read needs no commit, and has no outcome to lose
+            wait_seconds = max(wait_seconds, seconds - READ_ITERATIONS * ITERATION_SECONDS)
         iteration_seconds = max(self._last_seconds, now - self._began)
         ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))
         # For each request of this caller, all other callers may begin one.
         others = min(self._count, ahead * max(0, len(self._waiting) - 1))
         expected_seconds = (1 + others / self._budget.limit) * iteration_seconds
-        is_too_long = expected_seconds > max(ITERATION_SECONDS, WAIT_PART * seconds)
+        is_too_long = expected_seconds > max(ITERATION_SECONDS, wait_seconds)
         if is_too_long and now < self._overloaded_until:
             self._refusing_until = now + OVERLOAD_SECONDS
             decide(False)
             return
-        request = _Waiting(now + WAIT_PART * seconds, now + seconds, arguments, decide)
+        request = _Waiting(now + wait_seconds, now + seconds, arguments, decide, size)
         self._waiting.setdefault(caller, deque()).append(request)
         self._count += 1
+        if self._bytes.is_spent:
+            expected_seconds += self._count * size // ITERATION_BYTES * iteration_seconds
         if expected_seconds > ITERATION_SECONDS / 2 and not self._is_busy:
             self._note_busy()
 
@@ -163,7 +187,9 @@ class AdmissionControl:
         self._detect_overload(seconds, now)
         self._last_seconds = seconds if is_active else 0.0
         # A request that is larger than the budget uses up that of later iterations too.
-        self._used, self._urgent = max(0, int(excess)) if has_waiting else 0, 0
+        self._used, self._urgent = max(0, int(excess)) if has_waiting else 0, {}
+        self._bytes.next_iteration(now < self._refusing_until)
+        is_active |= bool(self._bytes.ahead_bytes)
         self._is_measuring = self._is_busy = False
         is_slow = seconds > ITERATION_SECONDS_MIN or self._is_engine_full()
         if is_active and is_slow and now < self._overloaded_until:
@@ -190,6 +216,8 @@ class AdmissionControl:
         turns = [(self._end_of_turn(each), at, each) for at, each in enumerate(self._waiting)]
         heapify(turns)
         while turns and self._used < self._budget.limit and not self._is_engine_full():
+            if self._bytes.is_spent:
+                break
             _, at, caller = heappop(turns)
             if caller in self._waiting:
                 self._turn = max(self._turn, self._turns.get(caller, 0.0))
@@ -201,23 +229,31 @@ class AdmissionControl:
 
     def _end_of_turn(self, caller: object) -> float:
         """Count the next request too, so that a small one does not wait for all large ones."""
-        return self._turns.get(caller, 0.0) + _weight(self._waiting[caller][0].arguments)
+        first = self._waiting[caller][0]
+        return (
+            self._turns.get(caller, 0.0)
+            + estimate_weight(first.arguments)
+            + first.size // BYTES_PER_WEIGHT
+        )
 
     def _take_turn(self, caller: object, now: float) -> None:
         """Admit a few requests together, so that they share the writes and reads of a socket."""
         requests, admitted, weight = self._waiting[caller], [], 0
         while requests and weight < min(TURN_WEIGHT_MAX, self._budget.limit - self._used):
-            last_start, end, arguments, decide = requests.popleft()
+            last_start, end, arguments, decide, size = requests.popleft()
             left_seconds = end - min(now, last_start)
             arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
-            weight += _weight(arguments)
+            weight += estimate_weight(arguments)
             admitted.append(decide)
+            self._bytes.add(caller, size)
+            if self._bytes.is_spent:
+                break
         if not requests:
             del self._waiting[caller]
         self._used, self._count = self._used + weight, self._count - len(admitted)
         share = FORWARDER_SHARE if arguments.get("forwarded") else 1
         self._turns[caller] = self._turn + weight / share
-        count = TRANSACTION_ITERATIONS if _is_transaction(arguments) else ITERATIONS
+        count = TRANSACTION_ITERATIONS if is_transaction(arguments) else ITERATIONS
         self._budget.note_need(left_seconds / count)
         for decide in admitted:
             decide(True)
@@ -229,17 +265,3 @@ class AdmissionControl:
             self._behind_seconds = 0.0
         if self._behind_seconds >= BEHIND_SECONDS_MAX:
             self._overloaded_until = now + OVERLOAD_SECONDS
-
-
-def _is_transaction(arguments: Values) -> bool:
-    return "fails_early" in arguments  # no other command has it
-
-
-def _weight(arguments: Values) -> int:
-    """Estimate the cost of a request, in small puts."""
-    if "operations" in arguments:
-        base = TRANSACTION_WEIGHT if _is_transaction(arguments) else 1
-        return base + len(arguments["operations"]) // 2
-    if "keys" in arguments:
-        return 1 + len(arguments["keys"]) // KEYS_PER_WEIGHT
-    return 1 if "key" in arguments else SCAN_WEIGHT

@@ -52,7 +52,7 @@ class DelayedPolls:
         self._by_tag[tag] = self._seconds() + timeout_ms / 1000, size, arguments, respond
         self._queued += 1
         self.size_bytes += size
-        admission.wait(self, {"timeout_ms": timeout_ms}, partial(self._decided, tag))
+        admission.wait(self, {"timeout_ms": timeout_ms}, size, partial(self._decided, tag))
 
     def begin(self, tag: bytes) -> None:
         """Begin the poll with this tag, if it waits."""

@@ -298,13 +298,13 @@ class IncomingRequests:
         if (
             admission is not None
             and codec.name in CONTROLLED
-            and not admission.try_admit(self, codec.name, arguments)
+            and not admission.try_admit(self, codec.name, arguments, size)
         ):
             self.unanswered += 1
             self.waiting += 1
             self.request_bytes += size
             decide = partial(self._decided, codec, responder, tally, arguments, tag, size)
-            admission.wait(self, arguments, decide)
+            admission.wait(self, arguments, size, decide)
         elif codec.name == b"Watch" and tag and admission is not None and admission.is_behind:
             respond = partial(self._respond, codec, responder, tally, arguments, tag, size)
             self._polls.add(admission, tag, size, arguments, respond)

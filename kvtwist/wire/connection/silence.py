@@ -49,7 +49,8 @@ class Silence:
 
     def expect_answer(self) -> None:
         """A request with a long timeout was sent, which is usually answered at once."""
-        self._unless_heard(PROBE_SECONDS, self._ping)
+        if self._connection is not None and not self._connection.calls_in_flight.is_peer_busy:
+            self._unless_heard(PROBE_SECONDS, self._ping)
 
     def pinged(self, round_trip_seconds: float) -> None:
         self._unless_heard(ANSWER_SECONDS + round_trip_seconds, self._remind)

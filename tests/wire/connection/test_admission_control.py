@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
+from kvtwist.core.state import operations
 from kvtwist.wire.connection.admission_control import ITERATION_SECONDS, AdmissionControl
 from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.write_batch import WriteBatch
@@ -31,17 +32,17 @@ class AdmissionTests(SynchronousTestCase):
             call()
         return self.begun
 
-    def offer(self, caller, count=1, name=b"Put", timeout_ms=30_000, **more):
+    def offer(self, caller, count=1, name=b"Put", timeout_ms=30_000, size=0, **more):
         for number in range(count):
             arguments = {"key": b"%d" % number, "timeout_ms": timeout_ms, **more}
 
             def decide(is_admitted, request=f"{caller}{number}"):
                 (self.begun if is_admitted else self.refused).append(request)
 
-            if self.control.try_admit(caller, name, arguments):
+            if self.control.try_admit(caller, name, arguments, size):
                 decide(True)
             else:
-                self.control.wait(caller, arguments, decide)
+                self.control.wait(caller, arguments, size, decide)
         return arguments
 
     def exhaust(self):
@@ -181,7 +182,7 @@ class AdmissionTests(SynchronousTestCase):
 
         self.exhaust()
         for caller in range(8):
-            self.control.wait(caller, {"key": b"", "timeout_ms": None}, scan)
+            self.control.wait(caller, {"key": b"", "timeout_ms": None}, 0, scan)
         self.assertEqual(len(self.iterate()), 2)
 
     def test_a_renewal_passes_no_request_of_its_client_for_the_same_key(self):
@@ -195,3 +196,42 @@ class AdmissionTests(SynchronousTestCase):
         for caller in "abcd":
             self.offer(caller, name=b"Touch", key=b"k", version=1)
         self.assertEqual(self.begun, ["d0"])
+
+    def test_the_search_for_a_job_goes_first_and_delays_no_renewal(self):
+        self.exhaust()
+        self.offer("a", name=b"ScanMany", passes_locks=True, start=b"other")
+        self.offer("b", 20, b"ScanMany", passes_locks=True, start=b"q:kvtwist-queue{1}:open:")
+        self.offer("c", name=b"Touch", version=1)
+        self.assertEqual(self.begun, [*(f"b{each}" for each in range(8)), "c0"])
+
+    def test_a_new_job_is_charged_for_its_later_steps(self):
+        self.exhaust()
+        for key, count in ((b"data:1", 5), (b"q:kvtwist-queue{1}:data:1", 1)):
+            self.offer("a", 5, b"Batch", conditions=[], operations=[operations.Put(key, b"")])
+            self.assertEqual(len(self.iterate()), count)
+            self.offer("x", 4)
+
+    def test_the_rest_of_a_call_goes_first(self):
+        self.exhaust()
+        self.offer("a", name=b"GetMany", keys=[b"k"], is_continued=None)
+        self.offer("b", name=b"GetMany", keys=[b"k"], is_continued=True)
+        self.assertEqual(self.begun, ["b0"])
+
+    def test_a_read_may_wait_longer_than_a_write(self):
+        self.overload()
+        self.offer("a", timeout_ms=3000)
+        self.offer("b", name=b"Get", timeout_ms=3000, consistency=None)
+        self.assertEqual((self.iterate(1.5), self.refused), (["b0"], ["a0"]))
+
+    def test_large_values_of_many_callers_begin_as_fast_as_they_are_replicated(self):
+        for caller in range(50):
+            self.offer(f"{caller}-", size=60 << 10)
+        self.assertEqual(len(self.begun), 8)
+        self.offer("small")
+        self.assertEqual(self.iterate(), ["small0", "8-0"])
+        self.assertEqual([len(self.iterate()) for _ in range(41)], [1] * 41)
+
+    def test_large_values_of_few_callers_do_not_wait(self):
+        for caller in "abc":
+            self.offer(caller, 20, size=1 << 20)
+        self.assertEqual(len(self.begun), 60)

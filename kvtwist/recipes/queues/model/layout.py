@@ -33,6 +33,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, Delete, Put
 from kvtwist.api.records import Item
+from kvtwist.core.state.cleanup import QUEUE_MARK
 from kvtwist.core.state.operations import number_of
 from kvtwist.recipes.queues.model.notes import Note, read_note
 
@@ -48,7 +49,7 @@ HINT_SECONDS: Final = 30 * 86_400.0
 
 _KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim|note)")
 _GENERATED: Final = re.compile(r"0[0-9a-f]{29}")
-MARK: Final = b":kvtwist-queue{"
+MARK: Final = QUEUE_MARK
 _CHOSEN: Final = b"ff"
 
 
