@@ -2,6 +2,7 @@
 
 from kvtwist.client import Get, Put
 from kvtwist.errors import NotDone, OutcomeUnknown
+from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.wire import commands
 from kvtwist.wire.connection import budget
 from kvtwist.wire.connection.admission_control import AdmissionControl
@@ -195,6 +196,22 @@ class OtherCallsTests(BusyCase):
                 self.result(self.client.queue(name).put(""))
             self.assertEqual(self.result(self.client.count("kvtwist-index:")), count)
             self.cluster.run(11)
+
+    def test_an_overloaded_node_encodes_its_map_once_in_an_iteration(self):
+        (route,), made, original = self.client._kv.links.all(), [], StatusResponders._topology
+        self.patch(StatusResponders, "_topology", lambda it: made.append(1) or original(it))
+        self.patch(AdmissionControl, "is_behind", True)
+        self.patch(AdmissionControl, "try_admit", lambda control, *_: not control._measure())
+
+        def ask():
+            self.client.get("a")
+            calls.extend(route.call(commands.DescribeTopology, {}, 1) for _ in range(2))
+
+        for count in (1, 2):
+            calls = []
+            route.connection._write_batch.run(ask)
+            self.assertEqual(*map(self.result, calls))
+            self.assertEqual(len(made), count)
 
     def test_a_refused_box_is_retried_as_one(self):
         admits = [True, False, False]

@@ -18,7 +18,7 @@ from kvtwist.node.membership.witness import Witness
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.wire.connection.connection import Arguments, Connection
-from kvtwist.wire.handshake import RARE_PINGS, Handshake, came_later, shown
+from kvtwist.wire.handshake import BUSY_NOTICES, RARE_PINGS, Handshake, came_later, shown
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 from kvtwist.wire.tls import check_name
 
@@ -69,6 +69,8 @@ class Greeter:
         if members is not None and theirs.name:
             return members.welcome(connection, theirs).answer()
         connection.handshake = replace(theirs, lineages=b"", revoked=b"")
+        if theirs.library.startswith("kvtwist ") and BUSY_NOTICES not in theirs.features:
+            connection.drop_when_stale()
         if self._admission.wants_rare_pings:
             mine = replace(mine, features=(*mine.features, RARE_PINGS))
         return mine.answer()

@@ -76,6 +76,8 @@ class AdmissionControl:
 
     :param on_busy: called in each iteration in which a lack of CPU time causes long delays.
     :param is_engine_full: for a gateway, whether requests must wait whatever the budget.
+
+    :ivar map_answer: the partition map as it was encoded in this iteration, if it was.
     """
 
     def __init__(
@@ -97,6 +99,7 @@ class AdmissionControl:
         self._reads = reads
         self._on_busy = on_busy
         self._budget = Budget()
+        self.map_answer = b""
         self._count = self._used = 0
         self._bytes = ByteBudget()
         self._urgent: dict[bytes, int] = {}  # the weight in this iteration, by command
@@ -160,6 +163,11 @@ class AdmissionControl:
         if expected_seconds > ITERATION_SECONDS / 2 and not self._is_busy:
             self._note_busy()
 
+    def share_map_answer(self, body: bytes) -> None:
+        """Clients up to 0.7.0 ask for the map whenever an answer is late, which costs much."""
+        if self._is_measuring and self.is_behind:
+            self.map_answer = body
+
     def forget(self, caller: object) -> None:
         """Drop the requests of a connection that is lost."""
         self._count -= len(self._waiting.pop(caller, ()))
@@ -185,6 +193,7 @@ class AdmissionControl:
             self._used, seconds, read_seconds, has_waiting, now < self._refusing_until
         )
         self._detect_overload(seconds, now)
+        self.map_answer = b""
         self._last_seconds = seconds if is_active else 0.0
         # A request that is larger than the budget uses up that of later iterations too.
         self._used, self._urgent = max(0, int(excess)) if has_waiting else 0, {}

@@ -73,6 +73,7 @@ _log = Logger(namespace="kvtwist.wire")
 NOTICE_SECONDS: Final = 3.0
 """A client is told at most so often that this node is busy."""
 _NOT_COUNTED: Final = RequestTally()
+_MAP_CODEC: Final = codec_of(commands.DescribeTopology)
 _BUSY: Final = write_box(
     dict(zip((ERROR_CODE, ERROR_DESCRIPTION), write_error(busy()), strict=True))
 )
@@ -308,6 +309,9 @@ class IncomingRequests:
         elif codec.name == b"Watch" and tag and admission is not None and admission.is_behind:
             respond = partial(self._respond, codec, responder, tally, arguments, tag, size)
             self._polls.add(admission, tag, size, arguments, respond)
+        elif admission is not None and admission.map_answer and codec is _MAP_CODEC and tag:
+            tally.at_once += 1
+            self._writer.write(pair(ANSWER, tag) + admission.map_answer)
         else:
             self._respond(codec, responder, tally, arguments, tag, size)
 
@@ -378,7 +382,9 @@ class IncomingRequests:
                 return
             if isinstance(answer, dict):  # first, because this check is faster than the next
                 if tag is not None:
-                    self._writer.write(codec.answer(tag, answer))
+                    self._writer.write(data := codec.answer(tag, answer))
+                    if codec is _MAP_CODEC and self.admission is not None:
+                        self.admission.share_map_answer(bytes(data)[len(pair(ANSWER, tag)) :])
                 self._count(answer, tally, began)
                 return
             is_parked = isinstance(answer, Parked)

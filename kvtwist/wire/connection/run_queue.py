@@ -2,7 +2,8 @@
 
 Even parsing and refusing requests can take all of a node's time, and one read of 64 KiB can contain
 1,700 of them. So a connection handles one read for `SLICE_SECONDS`, and all connections together
-get `READ_SECONDS`. One that has more waits in this queue, and reads nothing meanwhile.
+get `READ_SECONDS`. One that has more waits in this queue, and reads nothing meanwhile. Those
+that have lately used the least go first, so that a flood from others costs no client its locks.
 
 Connections of other members never wait. Without their messages, the followers would take a leader
 for dead.
@@ -10,7 +11,6 @@ for dead.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -18,6 +18,11 @@ READ_SECONDS: Final = 0.15
 SLICE_SECONDS: Final = 0.02
 CROWDED_SLICE_SECONDS: Final = 0.002
 """The time for a read while other connections wait. One reactor iteration can have many reads."""
+STALE_SECONDS: Final = 1.0
+FLOOD_CONNECTIONS_MIN: Final = 16
+DECAY: Final = 0.9
+"""In each iteration, the time that a connection has used counts less by this factor."""
+FORGOTTEN_SECONDS: Final = 1e-4
 
 
 class RunQueue:
@@ -25,12 +30,16 @@ class RunQueue:
 
     :ivar total_seconds: the duration of all reads so far.
     :ivar is_exhausted: whether new reads must wait for a later iteration.
+    :ivar on_stale: by *resume*, what is called in its place if many connections wait, and this one
+        has not been read for `STALE_SECONDS`.
     """
 
     def __init__(self, reactor: Any, seconds: Callable[[], float]) -> None:
         self._reactor = reactor
         self._seconds = seconds
-        self._waiting: OrderedDict[Callable[[], None], None] = OrderedDict()
+        self._waiting: dict[Callable[[], None], float] = {}  # with the start of the wait
+        self._used_seconds: dict[Callable[[], None], float] = {}
+        self.on_stale: dict[Callable[[], None], Callable[[], None]] = {}
         self._slice_seconds = SLICE_SECONDS
         self._began = self._spent_seconds = self.total_seconds = 0.0
         self._has_timer = self.is_exhausted = False
@@ -54,7 +63,7 @@ class RunQueue:
 
     def wait(self, resume: Callable[[], None]) -> None:
         """Call *resume* once, when the connection may continue."""
-        self._waiting[resume] = None
+        self._waiting.setdefault(resume, self._seconds())
         self._slice_seconds = CROWDED_SLICE_SECONDS
         self._set_timer()
 
@@ -65,14 +74,32 @@ class RunQueue:
 
     def _next_iteration(self) -> None:
         self._spent_seconds, self._has_timer, self.is_exhausted = 0.0, False, False
-        count = len(self._waiting)
+        if len(self._waiting) >= FLOOD_CONNECTIONS_MIN:
+            long_ago = self._seconds() - STALE_SECONDS
+            for resume, began in [*self._waiting.items()]:
+                if began < long_ago and resume in self.on_stale:
+                    del self._waiting[resume]
+                    self.on_stale.pop(resume)()
+        count, past = len(self._waiting), self._used_seconds
+        used = self._used_seconds = {
+            each: DECAY * seconds for each, seconds in past.items() if seconds > FORGOTTEN_SECONDS
+        }
+        light_seconds = sum(used.values()) / max(1, 2 * len(used))
         try:
-            for _ in range(count):
+            for resume in sorted(self._waiting, key=lambda each: used.get(each, 0.0)):
                 if self.is_exhausted:
                     break
-                self._slice_seconds = max(CROWDED_SLICE_SECONDS, SLICE_SECONDS / count)
-                self._waiting.popitem(last=False)[0]()
+                seconds, before = used.get(resume, 0.0), self.total_seconds
+                shared_seconds = max(CROWDED_SLICE_SECONDS, SLICE_SECONDS / count)
+                self._slice_seconds = SLICE_SECONDS if seconds < light_seconds else shared_seconds
+                began = self._waiting.pop(resume)
+                resume()
+                if resume in self._waiting:  # it has still not read from its socket
+                    self._waiting[resume] = began
+                used[resume] = seconds + self.total_seconds - before
         finally:
             self._slice_seconds = CROWDED_SLICE_SECONDS if self._waiting else SLICE_SECONDS
             if self._waiting:
                 self._set_timer()
+            elif not self.is_exhausted:
+                used.clear()

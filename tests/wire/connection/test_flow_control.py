@@ -317,6 +317,28 @@ class RunQueueTests(FlowTestCase):
         self.assertEqual(len(self.next_turn() + self.next_turn()), 12)
         self.assertEqual(tags(boxes_in(servers[-1].take())), [0, 1])
 
+    def flood(self, count):
+        servers = [self.server() for _ in range(count)]
+        for server in servers:
+            server.say(self.pings(*range(500)))
+        for _ in range(15):
+            self.next_turn()
+        return servers
+
+    def test_a_connection_with_few_requests_passes_a_flood(self) -> None:
+        self.flood(60)
+        self.server("b").say(self.pings(0, 1))
+        self.assertEqual(self.next_turn()[:3], "bba")
+
+    def test_only_a_flood_closes_the_connections_of_old_clients(self) -> None:
+        servers = self.flood(10)
+        servers[0].protocol.drop_when_stale()
+        for _ in range(20):
+            self.next_turn()
+        self.assertFalse(servers[0].aborted)
+        self.flood(10)
+        self.assertEqual([each for each in servers if each.aborted], servers[:1])
+
     def test_a_member_never_waits(self) -> None:
         """Requests of other members never wait. Otherwise busy clients would make a leader look
         dead."""
