@@ -178,6 +178,14 @@ class SeveralLeadersTests(BusyCase):
     test_closing_ends_the_waiting_calls = BusyNodeTests.test_closing_ends_the_waiting_calls
     test_each_kind_of_call_is_retried = BusyNodeTests.test_each_kind_of_call_is_retried
 
+    def test_a_transaction_with_an_unknown_outcome_is_settled(self):
+        self.patch(AdmissionControl, "try_admit", lambda *given: given[3].get("is_continued"))
+        silence = self.patch(AdmissionControl, "wait", lambda *_: None)
+        call = self.client.transaction(*(Put(key, "1") for key in "abcdefgh"))
+        self.cluster.run(0.1)
+        silence.restore()
+        self.assertEqual(len(self.result(call)), 8)
+
 
 class OtherCallsTests(BusyCase):
     def test_refused_scans_pause_for_long(self):

@@ -199,7 +199,9 @@ class CommandTests(SynchronousTestCase):
                 "Increment": ["key", "delta", "request_id", "ttl_ms"],
                 "Touch": ["key", "version", "request_id", "ttl_ms"],
                 "Batch": ["key", "conditions", "operations", "request_id"],
-                "Transaction": ["key", "conditions", "operations", "fails_early", "request_id"],
+                "Transaction": [
+                    "key", "conditions", "operations", "fails_early", "request_id", "is_continued",
+                ],
                 "TransactionStep": ["partition", "entry", "timeout_ms", "forwarded", "relay",
                                     "age", "cleanup"],
                 "WoundTransaction": ["partition", "index", "timeout_ms", "forwarded", "relay"],

@@ -244,6 +244,7 @@ class Transaction(DataCommand):
         (b"operations", TRANSACTION_OPERATIONS),
         (b"fails_early", amp.Boolean(optional=True)),
         *_WRITE,
+        CONTINUED,
     ]
     outcome = TRANSACTION
     errors: ClassVar[Errors] = DataCommand.errors | error_codes(DifferentTags)

@@ -189,9 +189,8 @@ class AdmissionControl:
         seconds, has_waiting = now - self._began, bool(self._waiting)
         read_seconds = self._reads.total_seconds - self._read_seconds
         is_active, excess = bool(self._used) or has_waiting, self._used - self._budget.limit
-        self._budget.adapt(
-            self._used, seconds, read_seconds, has_waiting, now < self._refusing_until
-        )
+        is_strict = now < self._refusing_until or self._bytes.has_many_callers
+        self._budget.adapt(self._used, seconds, read_seconds, has_waiting, is_strict)
         self._detect_overload(seconds, now)
         self.map_answer = b""
         self._last_seconds = seconds if is_active else 0.0

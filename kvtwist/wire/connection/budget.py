@@ -13,7 +13,7 @@ ITERATION_SECONDS: Final = 0.15
 ITERATION_SECONDS_MIN: Final = 0.04
 """The shortest target. Short iterations make small batches, which cost more."""
 TOLERANCE: Final = 1.5
-"""Until the node has to refuse requests, it allows longer iterations for their larger batches."""
+"""A few clients get longer iterations for their larger batches, until requests are refused."""
 BUDGET_MIN: Final = 4.0
 BUDGET_MAX: Final = 4096.0
 GROWTH_PER_SECOND: Final = 0.5
@@ -39,16 +39,17 @@ class Budget:
         self._needed_seconds += 0.1 * (seconds - self._needed_seconds)
 
     def adapt(
-        self, used: float, seconds: float, read_seconds: float, has_waiting: bool, is_refusing: bool
+        self, used: float, seconds: float, read_seconds: float, has_waiting: bool, is_strict: bool
     ) -> None:
         """Learn from an iteration.
 
         :param read_seconds: the part of *seconds* in which the node has read from clients.
+        :param is_strict: whether to do without `TOLERANCE`.
         """
         # Most of a write's work follows in later iterations, which may admit nothing.
         self._recently_used = used = max(used, 0.75 * self._recently_used)
         target_seconds = self._needed_seconds if has_waiting else ITERATION_SECONDS
-        if not is_refusing:
+        if not is_strict:
             target_seconds *= TOLERANCE
         if has_waiting:  # parsing and refusing must leave time for the admitted requests
             target_seconds = max(target_seconds, 2 * min(ITERATION_SECONDS, read_seconds))

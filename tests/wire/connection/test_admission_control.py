@@ -235,3 +235,10 @@ class AdmissionTests(SynchronousTestCase):
         for caller in "abc":
             self.offer(caller, 20, size=1 << 20)
         self.assertEqual(len(self.begun), 60)
+
+    def test_many_callers_get_short_iterations_before_any_refusal(self):
+        for callers, is_limited in (("ab", False), ("abcdefgh", True)):
+            for caller in callers:
+                self.offer(caller, 80 // len(callers))
+            self.iterate(1.3 * ITERATION_SECONDS)
+            self.assertEqual(self.control._budget.limit < 80, is_limited)
