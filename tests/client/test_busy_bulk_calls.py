@@ -61,3 +61,9 @@ class BusyBulkTests(BusyCase):
         for call in self.calls():
             self.result(call)
         self.assertGreater(len({*nodes}), 1)
+
+    def test_an_inherited_client_fails_at_once(self):
+        for call in self.crowd(10):
+            call.addErrback(lambda _: None)
+        self.client._kv.links.forked()
+        self.assertIn("fork", str(self.failureResultOf(self.client.get_many(KEYS)).value))

@@ -13,15 +13,16 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.adaptive_limit import AdaptiveLimit
+from kvtwist.kv.sending.links import Links
 from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, BUSY_TEXT
-from kvtwist.wire.connection.timeouts import Timeouts
 
 
 class CallLimit:
     """The running calls, and those that wait for their turn."""
 
-    def __init__(self, timeouts: Timeouts, random: Callable[[], float]) -> None:
-        self._timeouts = timeouts
+    def __init__(self, links: Links, random: Callable[[], float]) -> None:
+        self._links = links
+        self._timeouts = links.timeouts
         self._random = random
         self._limit: AdaptiveLimit | None = None
         self._began: dict[object, float] = {}
@@ -43,6 +44,8 @@ class CallLimit:
         if not self._waiting and not self.is_refusing:
             self._limit, self._began[call], self._timeout[call] = None, now, deadline - began
             return
+        if self._links.is_stopped:  # after a fork, no timer would end the wait
+            raise Unavailable(self._links.why_stopped)
         turn: Deferred[None] = Deferred()
         self._waiting.append((call, deadline, deadline - began, turn))
         self._timeouts.watch(self)
