@@ -67,3 +67,9 @@ class BusyBulkTests(BusyCase):
             call.addErrback(lambda _: None)
         self.client._kv.links.forked()
         self.assertIn("fork", str(self.failureResultOf(self.client.get_many(KEYS)).value))
+
+    def test_an_errback_sends_nothing_while_the_client_closes(self):
+        calls = [each.addErrback(lambda _: self.client.put("a", "1")) for each in self.crowd(10)]
+        self.result(self.client.close())
+        for call in calls:
+            self.failureResultOf(call, NotDone)

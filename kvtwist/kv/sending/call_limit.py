@@ -89,7 +89,7 @@ class CallLimit:
         if self._is_draining:  # a call can end at once
             return
         self._is_draining, now = True, self._timeouts.seconds()
-        while self._waiting:
+        while self._waiting and not self._links.is_stopped:
             limit, (call, deadline, timeout, turn) = self._limit, self._waiting[0]
             is_late = limit is not None and deadline - now < limit.reserve_seconds(now, timeout)
             if not (is_late or turn.called):
