@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError
 from kvtwist.errors import ManyFailed, NotDone
 from kvtwist.wire.connection.admission_control import AdmissionControl
 from tests.client.test_busy_nodes import BusyCase
+from tests.cluster import MemoryCluster
 
 KEYS = [*"abcdefgh"]
 
@@ -73,3 +74,29 @@ class BusyBulkTests(BusyCase):
         self.result(self.client.close())
         for call in calls:
             self.failureResultOf(call, NotDone)
+
+
+class DeadPartitionTests(BusyCase):
+    def setUp(self):
+        super().setUp()
+        self.cluster = MemoryCluster()
+        self.cluster.found()
+        self.clock, self.client = self.cluster.network.clock, self.cluster.client()
+        self.healthy, self.dead = self.cluster.key_of(1), self.cluster.key_of(3)
+        self.get(self.dead)
+        self.cluster.crash(3)
+        self.cluster.run(2)
+        self.be_busy(0.05)
+        self.result(self.client.get_many([self.healthy]))
+
+    def assert_delays_nothing(self, call):
+        call.addErrback(lambda _: None)
+        healthy = self.client.get_many([self.healthy])
+        self.cluster.run(0.5)
+        self.successResultOf(healthy)
+
+    def test_a_bulk_call_keeps_no_place(self):
+        self.assert_delays_nothing(self.client.get_many([self.dead]))
+
+    def test_a_scan_keeps_no_place(self):
+        self.assert_delays_nothing(self.client.count(""))

@@ -7,22 +7,23 @@ serve other calls, and none would be complete. So the whole call waits, or fails
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.adaptive_limit import AdaptiveLimit
-from kvtwist.kv.sending.links import Links
+from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, BUSY_TEXT
 
 
 class CallLimit:
     """The running calls, and those that wait for their turn."""
 
-    def __init__(self, links: Links, random: Callable[[], float]) -> None:
-        self._links = links
-        self._timeouts = links.timeouts
+    def __init__(self, leaders: LeaderGuesses, random: Callable[[], float]) -> None:
+        self._leaders = leaders
+        self._links = leaders.links
+        self._timeouts = leaders.links.timeouts
         self._random = random
         self._limit: AdaptiveLimit | None = None
         self._began: dict[object, float] = {}
@@ -68,6 +69,12 @@ class CallLimit:
             seconds = min(BUSY_EXTRA_SECONDS, now - began)  # a large call is slow by itself
             self._limit.answered(now, seconds, timeout, bool(self._waiting))
         self._drain()
+
+    def leave_if_down(self, call: object, numbers: Iterable[int]) -> None:
+        """Free the place of *call* if one of these partitions is down, so that others go on."""
+        partitions = (self._leaders.partitions[number] for number in numbers)
+        if self._limit is not None and any(map(self._leaders.lacks_quorum, partitions)):
+            self.leave(call, False)
 
     def expire(self, now: float) -> bool:
         """End the waits that are too long. Returns whether others wait (`Timeouts`)."""

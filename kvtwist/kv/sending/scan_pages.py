@@ -126,6 +126,7 @@ class ScanPages:
         if self._limit.is_refusing:
             began, seconds = read.began, read.timeout_seconds
         await self._limit.enter(read, began, began + seconds)
+        self._limit.leave_if_down(read, read.bounds)
         seconds -= round(self._seconds() - began, 1)  # errors name it
         try:
             pages = await self._calls.ask_leaders([*read.bounds], ask, seconds, read.trace)
