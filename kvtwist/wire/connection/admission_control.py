@@ -119,11 +119,15 @@ class AdmissionControl:
         if self._waiting or is_spent or self._is_engine_full():
             if is_plain or self._urgent.get(name, 0) >= limit or not is_urgent(name, arguments):
                 return False
+            if self._bytes.is_spent and size > ITERATION_BYTES:
+                return False
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
             weight = estimate_weight(arguments) + len(earlier) // 16  # the comparisons cost too
             self._urgent[name] = self._urgent.get(name, 0) + weight
-            return all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
+            if passes := all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier):
+                self._bytes.add(caller, size)
+            return passes
         self._used += 1 if is_plain else estimate_weight(arguments)
         if name != b"Get":
             self._bytes.add(caller, size)

@@ -226,6 +226,7 @@ class AdmissionTests(SynchronousTestCase):
     def test_large_values_of_many_callers_begin_as_fast_as_they_are_replicated(self):
         for caller in range(50):
             self.offer(f"{caller}-", size=60 << 10)
+        self.offer("rest", name=b"PutMany", size=1 << 20, is_continued=True)
         self.assertEqual(len(self.begun), 8)
         self.offer("small")
         self.assertEqual(self.iterate(), ["small0", "8-0"])
