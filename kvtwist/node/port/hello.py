@@ -70,7 +70,7 @@ class Greeter:
             return members.welcome(connection, theirs).answer()
         connection.handshake = replace(theirs, lineages=b"", revoked=b"")
         if theirs.library.startswith("kvtwist ") and BUSY_NOTICES not in theirs.features:
-            connection.drop_when_stale()
+            connection.drop_when_overdue()
         if self._admission.wants_rare_pings:
             mine = replace(mine, features=(*mine.features, RARE_PINGS))
         return mine.answer()

@@ -119,13 +119,14 @@ class AdmissionControl:
         if self._waiting or is_spent or self._is_engine_full():
             if is_plain or self._urgent.get(name, 0) >= limit or not is_urgent(name, arguments):
                 return False
-            if self._bytes.is_spent and size > ITERATION_BYTES:
+            if self._bytes.is_spent and size > BYTES_PER_WEIGHT:
                 return False
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
             weight = estimate_weight(arguments) + len(earlier) // 16  # the comparisons cost too
             self._urgent[name] = self._urgent.get(name, 0) + weight
-            if passes := all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier):
+            passes = all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
+            if passes and not self._bytes.is_spent:  # or they could keep all others waiting
                 self._bytes.add(caller, size)
             return passes
         self._used += 1 if is_plain else estimate_weight(arguments)
@@ -149,6 +150,7 @@ class AdmissionControl:
         now, wait_seconds = self._seconds(), WAIT_PART * seconds
         if "consistency" in arguments:  # a read needs no commit, and has no outcome to lose
             wait_seconds = max(wait_seconds, seconds - READ_ITERATIONS * ITERATION_SECONDS)
+            size = 0
         iteration_seconds = max(self._last_seconds, now - self._began)
         ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))
         # For each request of this caller, all other callers may begin one.
@@ -168,7 +170,10 @@ class AdmissionControl:
             self._note_busy()
 
     def share_map_answer(self, body: bytes) -> None:
-        """Clients up to 0.7.0 ask for the map whenever an answer is late, which costs much."""
+        """Keep the encoded map for this iteration, if the node is behind.
+
+        Clients up to 0.7.0 ask for it after each late answer. Any node's map may lag that much.
+        """
         if self._is_measuring and self.is_behind:
             self.map_answer = body
 
@@ -228,16 +233,17 @@ class AdmissionControl:
         turns = [(self._end_of_turn(each), at, each) for at, each in enumerate(self._waiting)]
         heapify(turns)
         while turns and self._used < self._budget.limit and not self._is_engine_full():
-            if self._bytes.is_spent:
-                break
             _, at, caller = heappop(turns)
-            if caller in self._waiting:
+            if caller in self._waiting and self._has_bytes_for(self._waiting[caller][0]):
                 self._turn = max(self._turn, self._turns.get(caller, 0.0))
                 self._take_turn(caller, now)
                 if caller in self._waiting:
                     heappush(turns, (self._end_of_turn(caller), at, caller))
             if self._seconds() - now > ITERATION_SECONDS:  # they cost more than earlier requests
                 break
+
+    def _has_bytes_for(self, request: _Waiting) -> bool:
+        return not (self._bytes.is_spent and request.size)
 
     def _end_of_turn(self, caller: object) -> float:
         """Count the next request too, so that a small one does not wait for all large ones."""
@@ -257,7 +263,8 @@ class AdmissionControl:
             arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
             weight += estimate_weight(arguments)
             admitted.append(decide)
-            self._bytes.add(caller, size)
+            if size:
+                self._bytes.add(caller, size)
             if self._bytes.is_spent:
                 break
         if not requests:

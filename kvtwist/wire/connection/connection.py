@@ -329,18 +329,18 @@ class Connection(Protocol):
         """Handle all requests of this peer at once, without waiting for other connections."""
         self._dispatcher.run_queue = None
 
-    def drop_when_stale(self) -> None:
+    def drop_when_overdue(self) -> None:
         """Close this connection if a flood keeps the node from reading it for a second.
 
         Clients up to 0.7.0 retry faster than such a node can read the attempts that have timed out.
         """
         queue, resume = self._dispatcher.run_queue, self._continue_from_run_queue
-        if queue is not None and resume not in queue.on_stale:
-            queue.on_stale[resume] = lambda: self.drop("this node is too overloaded to read it")
-            self.when_lost(lambda _: self._forget_staleness(queue))
+        if queue is not None and resume not in queue.on_overdue:
+            queue.on_overdue[resume] = lambda: self.drop("this node is too overloaded to read it")
+            self.when_lost(lambda _: self._leave_run_queue(queue))
 
-    def _forget_staleness(self, queue: RunQueue) -> None:
-        queue.on_stale.pop(self._continue_from_run_queue, None)
+    def _leave_run_queue(self, queue: RunQueue) -> None:
+        queue.on_overdue.pop(self._continue_from_run_queue, None)
 
     def _continue_from_run_queue(self) -> None:
         """The run queue has reached this connection."""

@@ -18,7 +18,7 @@ READ_SECONDS: Final = 0.15
 SLICE_SECONDS: Final = 0.02
 CROWDED_SLICE_SECONDS: Final = 0.002
 """The time for a read while other connections wait. One reactor iteration can have many reads."""
-STALE_SECONDS: Final = 1.0
+OVERDUE_SECONDS: Final = 1.0
 FLOOD_CONNECTIONS_MIN: Final = 16
 DECAY: Final = 0.9
 """In each iteration, the time that a connection has used counts less by this factor."""
@@ -30,8 +30,8 @@ class RunQueue:
 
     :ivar total_seconds: the duration of all reads so far.
     :ivar is_exhausted: whether new reads must wait for a later iteration.
-    :ivar on_stale: by *resume*, what is called in its place if many connections wait, and this one
-        has not been read for `STALE_SECONDS`.
+    :ivar on_overdue: maps the *resume* of a connection to a function that closes it. The queue
+        calls that if many connections wait, and this one was not read for `OVERDUE_SECONDS`.
     """
 
     def __init__(self, reactor: Any, seconds: Callable[[], float]) -> None:
@@ -39,7 +39,7 @@ class RunQueue:
         self._seconds = seconds
         self._waiting: dict[Callable[[], None], float] = {}  # with the start of the wait
         self._used_seconds: dict[Callable[[], None], float] = {}
-        self.on_stale: dict[Callable[[], None], Callable[[], None]] = {}
+        self.on_overdue: dict[Callable[[], None], Callable[[], None]] = {}
         self._slice_seconds = SLICE_SECONDS
         self._began = self._spent_seconds = self.total_seconds = 0.0
         self._has_timer = self.is_exhausted = False
@@ -75,11 +75,11 @@ class RunQueue:
     def _next_iteration(self) -> None:
         self._spent_seconds, self._has_timer, self.is_exhausted = 0.0, False, False
         if len(self._waiting) >= FLOOD_CONNECTIONS_MIN:
-            long_ago = self._seconds() - STALE_SECONDS
+            long_ago = self._seconds() - OVERDUE_SECONDS
             for resume, began in [*self._waiting.items()]:
-                if began < long_ago and resume in self.on_stale:
+                if began < long_ago and resume in self.on_overdue:
                     del self._waiting[resume]
-                    self.on_stale.pop(resume)()
+                    self.on_overdue.pop(resume)()
         count, past = len(self._waiting), self._used_seconds
         used = self._used_seconds = {
             each: DECAY * seconds for each, seconds in past.items() if seconds > FORGOTTEN_SECONDS

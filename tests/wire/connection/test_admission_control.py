@@ -232,6 +232,12 @@ class AdmissionTests(SynchronousTestCase):
         self.assertEqual(self.iterate(), ["small0", "8-0"])
         self.assertEqual([len(self.iterate()) for _ in range(41)], [1] * 41)
 
+    def test_a_large_value_delays_no_get_of_another_caller(self):
+        for caller in range(9):
+            self.offer(f"{caller}-", size=1 << 20)
+        self.offer("a", 2, b"Get", size=50, consistency=None)
+        self.assertEqual(self.iterate(), ["a0", "a1"])
+
     def test_large_values_of_few_callers_do_not_wait(self):
         for caller in "abc":
             self.offer(caller, 20, size=1 << 20)

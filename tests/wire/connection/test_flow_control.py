@@ -332,7 +332,7 @@ class RunQueueTests(FlowTestCase):
 
     def test_only_a_flood_closes_the_connections_of_old_clients(self) -> None:
         servers = self.flood(10)
-        servers[0].protocol.drop_when_stale()
+        servers[0].protocol.drop_when_overdue()
         for _ in range(20):
             self.next_turn()
         self.assertFalse(servers[0].aborted)
