@@ -230,7 +230,7 @@ class IncomingRequests:
         self._arrived_at = 0.0
         self._next_notice_at = -inf
         self.unanswered = self.waiting = 0
-        self.request_bytes = 0
+        self.request_bytes = self._waiting_bytes = 0
 
     @property
     def held_bytes(self) -> int:
@@ -303,6 +303,7 @@ class IncomingRequests:
         ):
             self.unanswered += 1
             self.waiting += 1
+            self._waiting_bytes += size
             self.request_bytes += size
             decide = partial(self._decided, codec, responder, tally, arguments, tag, size)
             admission.wait(self, arguments, size, decide)
@@ -342,6 +343,7 @@ class IncomingRequests:
             return
         self.unanswered -= 1
         self.waiting -= 1
+        self._waiting_bytes -= size
         self.request_bytes -= size
         if is_admitted:
             self._respond(codec, responder, tally, arguments, tag, size)
@@ -535,6 +537,9 @@ class IncomingRequests:
         """The connection is lost: stop all work on its requests."""
         self._is_over = True
         self.stalled.clear()
+        self.unanswered -= self.waiting
+        self.request_bytes -= self._waiting_bytes
+        self.waiting = self._waiting_bytes = 0
         if self.admission is not None:
             self.admission.forget(self)
             self._polls.forget(self.admission)
