@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
 BUFFER_BYTES_MAX = 1 << 16
 """A transport with more unsent bytes pauses its producer, like Twisted's."""
+PACKET_SECONDS = 0.05
+"""A write that takes longer on a slow link arrives in parts."""
+CONNECT_REPEAT_SECONDS = 1.0
 REPEAT_SECONDS = 0.2
 """TCP sends lost packets again after this time. It gets longer with each attempt."""
 
@@ -89,6 +92,8 @@ class Connector:
         self._timeout = self._host.callLater(timeout_seconds, self.fail, TimeoutError())
         seconds = network.delay_seconds(here, there) + network.delay_seconds(there, here)
         network.clock.after(seconds, self._host.run, self._arrive)
+        for at in range(1, min(4, int(timeout_seconds / CONNECT_REPEAT_SECONDS))):  # as Linux does
+            network.clock.after(seconds + at * CONNECT_REPEAT_SECONDS, self._host.run, self._arrive)
 
     def getDestination(self) -> IPv4Address:
         return IPv4Address("TCP", self._ip, self._port)
@@ -284,11 +289,22 @@ class SimulatedTransport:
             self._send_to_the_dead(network, there)
             return
         now = network.clock.now
-        self._free_at = max(now, self._free_at) + size_bytes / network.quality.bytes_per_second
-        seconds = network.delay_seconds(self.host.ip, there.ip)
-        self._arrives_at = max(self._arrives_at, self._free_at + seconds)
-        self._under_way.append((arrive, what))
-        network.clock.at(self._arrives_at, self._deliver)
+        rate = self._rate() if network.slow_hosts else network.quality.bytes_per_second
+        delay = network.delay_seconds(self.host.ip, there.ip)
+        packets = [what]
+        seconds = size_bytes / rate
+        if seconds and max(0.0, self._free_at - now) + seconds > PACKET_SECONDS:
+            step = max(1, int(min(size_bytes / 2 + 1, rate * PACKET_SECONDS)))
+            packets = [what[at : at + step] for at in range(0, size_bytes, step)]
+        for packet in packets:
+            self._free_at = max(now, self._free_at) + (size_bytes and len(packet) / rate)
+            self._arrives_at = max(self._arrives_at, self._free_at + delay)
+            self._under_way.append((arrive, packet))
+            network.clock.at(self._arrives_at, self._deliver)
+
+    def _rate(self) -> float:
+        slow, usual = self.host.network.slow_hosts, self.host.network.quality.bytes_per_second
+        return min(slow.get(self.host.ip, usual), slow.get(self.other.host.ip, usual))
 
     def _send_to_the_dead(self, network: Network, there: Host) -> None:
         """The other host does not know the connection. If its kernel runs, it says so."""
@@ -316,7 +332,8 @@ class SimulatedTransport:
         """The number of unsent bytes after a write of this size. Even an infinitely fast network
         sends nothing before the next turn of the reactor."""
         network = self.host.network
-        now, rate = network.clock.now, network.quality.bytes_per_second
+        now = network.clock.now
+        rate = self._rate() if network.slow_hosts else network.quality.bytes_per_second
         if rate < float("inf"):
             return (self._free_at - now) * rate
         when, before_bytes = self._turn

@@ -55,6 +55,7 @@ class Network:
     :ivar walls: a firewall drops new connections from the first host of each pair to the second.
         Connections in the other direction work.
     :ivar quality: of all links, now.
+    :ivar slow_hosts: by IP address, the bytes per second of each connection of that host.
     :ivar overhear: called with all bytes that are written, and the end that writes them.
     """
 
@@ -63,6 +64,7 @@ class Network:
         self.trace = Trace(self.clock)
         self.random = random
         self.quality = quality
+        self.slow_hosts: dict[str, float] = {}
         self.cuts: Cut = frozenset()
         self.walls: Cut = frozenset()
         self.overhear: Callable[[SimulatedTransport, bytes], None] = self._trace_bytes

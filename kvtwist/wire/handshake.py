@@ -9,7 +9,7 @@ an older release.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kvtwist.core.text import printable
@@ -22,6 +22,8 @@ from kvtwist.wire.commands import PROTOCOL_VERSION
 TEXT_LENGTH_MAX = 260
 """Limit for each text, in characters. It is enough for the longest host name with a port."""
 FEATURES_MAX = 32
+PROGRESS_NOTICES = "progress-notices"
+"""The node reports that it is receiving a long box. It agrees by naming the feature too."""
 BUSY_NOTICES = "busy-notices"
 """The feature of a client that wants to know when its requests have to wait for CPU time."""
 RARE_PINGS = "rare-pings"
@@ -46,6 +48,9 @@ class Handshake:
     lineages: bytes = b""
     revoked: bytes = b""
     library: str = ""
+
+    def with_feature(self, feature: str) -> Handshake:
+        return replace(self, features=(*self.features, feature))
 
     def arguments(self) -> dict[str, Any]:
         optional = ("lineages", "revoked", "library")

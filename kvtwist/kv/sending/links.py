@@ -39,7 +39,7 @@ from kvtwist.wire.connection.ping_schedule import PingsOnDemand
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.tunnel_endpoint import TunnelEndpoint
 from kvtwist.wire.connection.write_batch import WriteBatch
-from kvtwist.wire.handshake import BUSY_NOTICES, Handshake, features, shown
+from kvtwist.wire.handshake import BUSY_NOTICES, PROGRESS_NOTICES, Handshake, features, shown
 from kvtwist.wire.tls import Tls
 
 LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX))
@@ -509,7 +509,7 @@ class Links:
         library = f"kvtwist {__version__}"
         return Handshake(
             cluster_id=self.cluster_id,
-            features=(*features(LIMITS.boxes), BUSY_NOTICES),
+            features=(*features(LIMITS.boxes), BUSY_NOTICES, PROGRESS_NOTICES),
             library=library,
         )
 

@@ -4,7 +4,7 @@ Copies of a process, as from a memory snapshot, have the same sessions and the s
 two used one seq, the second would get the first one's answer. Three rules prevent that:
 
 1. A write is first sent over a connection that is older than its session. Only one copy can use
-   such a connection.
+   such a connection. A renewal may take a second connection while that one receives data.
 2. No write begins in a session from before a freeze. A copy may not know yet that its sockets are
    dead, and the retry of a write into a dead socket would escape rule 1.
 3. A session skips a random number of seqs whenever no write is unanswered. That covers a copy whose

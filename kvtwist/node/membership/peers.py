@@ -16,7 +16,7 @@ from kvtwist.wire.connection.link import DEFAULT_TIMES, Link
 from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
-from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake
 from kvtwist.wire.tls import Tls
 
 
@@ -53,7 +53,7 @@ class Peers:
         self._make_link = partial(
             Link,
             reactor,
-            make_handshake=make_handshake,
+            make_handshake=lambda: make_handshake().with_feature(PROGRESS_NOTICES),
             random=random,
             timeouts=timeouts,
             limits=limits,

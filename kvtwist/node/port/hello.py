@@ -18,7 +18,14 @@ from kvtwist.node.membership.witness import Witness
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.wire.connection.connection import Arguments, Connection
-from kvtwist.wire.handshake import BUSY_NOTICES, RARE_PINGS, Handshake, came_later, shown
+from kvtwist.wire.handshake import (
+    BUSY_NOTICES,
+    PROGRESS_NOTICES,
+    RARE_PINGS,
+    Handshake,
+    came_later,
+    shown,
+)
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 from kvtwist.wire.tls import check_name
 
@@ -67,13 +74,13 @@ class Greeter:
             raise error
         self._admit(connection, mine, theirs)
         if members is not None and theirs.name:
-            return members.welcome(connection, theirs).answer()
+            return _answer(members.welcome(connection, theirs), theirs)
         connection.handshake = replace(theirs, lineages=b"", revoked=b"")
         if theirs.library.startswith("kvtwist ") and BUSY_NOTICES not in theirs.features:
             connection.drop_when_overdue()
         if self._admission.wants_rare_pings:
-            mine = replace(mine, features=(*mine.features, RARE_PINGS))
-        return mine.answer()
+            mine = mine.with_feature(RARE_PINGS)
+        return _answer(mine, theirs)
 
     def _admit(self, connection: Connection, mine: Handshake, theirs: Handshake) -> None:
         """:raises Overloaded: when the connection has a place that is reserved for members."""
@@ -175,3 +182,9 @@ class MemberGreeter:
                 connection.drop("its release is too old for the cluster version", logged=str(old))
             else:
                 self._transport.add_connection(connection, host)
+
+
+def _answer(mine: Handshake, theirs: Handshake) -> Arguments:
+    if PROGRESS_NOTICES in theirs.features:
+        mine = mine.with_feature(PROGRESS_NOTICES)
+    return mine.answer()

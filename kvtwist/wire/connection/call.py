@@ -30,12 +30,15 @@ class Call(Deferred[Any]):
         flight here either, so it needs no room, and takes none from other requests.
     :ivar had_grace: whether its deadline was put off after a pause of this process. That happens
         only once: the process may pause all the time.
-    :ivar end_seconds: if the peer is busy, *deadline* may be put off until then.
+    :ivar end_seconds: *deadline* may be put off until then, if the peer is busy or far away, or
+        while the connection makes progress.
+    :ivar waits_for_transfers: whether progress puts off *deadline*.
     :ivar attempts: how many have failed before this one.
     :ivar partitions: a client may send it again as soon as one of these has another leader.
     """
 
     may_be_parked = False
+    waits_for_transfers = True
 
     calls: Calls | None = None
     tag = b""

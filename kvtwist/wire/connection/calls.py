@@ -31,7 +31,12 @@ BUSY_SECONDS: Final = 10.0
 BUSY_EXTRA_SECONDS: Final = 2.5
 """An attempt at a busy peer gets so much more time, since a wait there costs less than a retry."""
 NOTICE_TAG: Final = b"0"
-"""No request has this tag, so an error with it only says that the peer is busy."""
+"""No request has this tag. An error with it says that the peer is busy, and an answer says that
+the peer is receiving a long box."""
+NEAR_SECONDS: Final = 0.05
+"""The timeout of each attempt allows for a round trip of this length."""
+TRANSFER_GAP_SECONDS: Final = 0.3
+_TOO_SLOW: Final = "the connection was still transferring data"
 
 
 class CallsInFlight:
@@ -42,6 +47,8 @@ class CallsInFlight:
         that were still there. They were not sent.
 
     :ivar busy_until: the peer counts as short of CPU time until then.
+    :ivar has_progress: whether a part of a box has arrived at either end since the last `expire`.
+    :ivar round_trip_seconds: of the connection while it is idle.
 
     **Invariant:** this object holds a call exactly as long as its Deferred has not fired.
     """
@@ -63,7 +70,9 @@ class CallsInFlight:
         self._earliest = inf  # no call in flight has an earlier deadline
         self._last_tag = 0
         self._has_new_answer = False  # since the last `expire`: a clock for each would cost more
-        self._answered_at = self.busy_until = -inf
+        self._answered_at = self._progress_at = self.busy_until = -inf
+        self.has_progress = False
+        self.round_trip_seconds = 0.0
         self._waiting: deque[Call] = deque()
         self._waiting_large: deque[Call] = deque()
         self._in_turn: Call | None = None  # the large call that is being given room
@@ -92,7 +101,7 @@ class CallsInFlight:
             self._waiting_large.append(call)
             return None
         if not calls:
-            self._has_new_answer = False
+            self._has_new_answer = self.has_progress = False
             self._timeouts.watch(self)
         elif (
             len(calls) >= self._calls_max or self._bytes + size_bytes > self._bytes_max
@@ -133,6 +142,7 @@ class CallsInFlight:
         call = self._end(tag)
         self._has_new_answer = True  # even a late answer is a sign of life
         if call is None:
+            self.has_progress |= tag == NOTICE_TAG
             return
         try:
             if isinstance(box, OversizedBox):
@@ -182,10 +192,17 @@ class CallsInFlight:
         """Whether the peer has lately reported a lack of CPU time."""
         return self._timeouts.seconds() < self.busy_until
 
+    @property
+    def is_transferring(self) -> bool:
+        """Whether a part of a long box has just arrived, at either end."""
+        return self._timeouts.seconds() - self._progress_at < TRANSFER_GAP_SECONDS
+
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""
         if self._has_new_answer:
             self._has_new_answer, self._answered_at = False, now
+        if self.has_progress:
+            self.has_progress, self._progress_at, self._answered_at = False, now, now
         if self._earliest <= now:  # thousands of parked calls would make each look slow
             self._expire_in_flight(now)
         if self._waiting:
@@ -201,7 +218,11 @@ class CallsInFlight:
                 if each.deadline <= now and not each.had_grace:
                     each.deadline = self._timeouts.put_off(each.deadline, each.timeout_seconds)
                     each.had_grace = True
-        overdue = [tag for tag, call in self._calls.items() if call.deadline <= now]
+        overdue = [
+            tag
+            for tag, call in self._calls.items()
+            if call.deadline <= now and self._extended_deadline(call) <= now
+        ]
         unsent = self._withdraw(overdue) if overdue else ()
         for tag in overdue:
             call = self._end(tag)
@@ -210,10 +231,17 @@ class CallsInFlight:
                 if tag in unsent:
                     call.failed(NotSent(f"the connection had no room for it {within}"))
                 else:
-                    error = NoAnswer(f"no answer {within}")
+                    error = NoAnswer(_TOO_SLOW if self.is_transferring else f"no answer {within}")
                     error.is_overtaken = now - self._answered_at < call.timeout_seconds / 2
                     call.failed(error)
         self._earliest = min([call.deadline for call in self._calls.values()], default=inf)
+
+    def _extended_deadline(self, call: Call) -> float:
+        """Count the timeout from the last progress: a retry would only queue behind those bytes."""
+        deadline = call.deadline
+        if call.waits_for_transfers:
+            deadline = max(deadline, self._progress_at + call.timeout_seconds)
+        return min(call.end_seconds, deadline + max(0.0, self.round_trip_seconds - NEAR_SECONDS))
 
     def _expire_waiting(self, queue: deque[Call], now: float) -> None:
         """Fail the calls that waited for room until their time was up."""

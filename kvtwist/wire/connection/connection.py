@@ -67,7 +67,7 @@ from kvtwist.wire.connection.secure_transport import SecureTransport
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.connection.writer import ConnectionWriter
-from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 __all__ = [
@@ -404,6 +404,11 @@ class Connection(Protocol):
     def reads(self) -> int:
         """How often bytes have arrived. It does not change while the peer sends nothing."""
         return self._idle_check.reads
+
+    @property
+    def has_progress_notices(self) -> bool:
+        """Whether the node reports uploads. Without that, a slow one looks like silence."""
+        return self.handshake is not None and PROGRESS_NOTICES in self.handshake.features
 
     @property
     def unanswered(self) -> int:

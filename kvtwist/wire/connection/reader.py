@@ -98,6 +98,11 @@ class BoxDispatcher:
             self._keep_waiting(boxes)
         else:
             self._take(boxes)
+        if self.reader.is_inside_box or self.joiner.reader.is_inside_box:
+            if self._has_responders:
+                self._requests.send_progress_notice()
+            else:
+                self._calls.has_progress = True
 
     def take_waiting(self) -> None:
         """Pass on the waiting boxes, as long as this end can send the answers."""

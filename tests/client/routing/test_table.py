@@ -1,6 +1,6 @@
 """Every public call under every fault, in virtual time. `calls` has the rows."""
 
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from random import Random
 
@@ -24,6 +24,8 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.queue import Queue
 from kvtwist.recipes.registrations import Registration
 from kvtwist.testing import SimulatedCluster
+from kvtwist.testing import cluster as testing
+from tests.certificates import Certificates
 from tests.client.routing.calls import COVERED, LOCAL, ROWS
 from tests.seeds import FIRST_SEED
 
@@ -83,7 +85,8 @@ class Trial:
 
 
 class TableTests(SynchronousTestCase):
-    seed = FIRST_SEED
+    seed, seconds_max = FIRST_SEED, SECONDS_MAX
+    may_fail = ()
 
     def assert_all_go_on(self, strike, nodes=3, down=(), limits=()):
         """:param strike: causes the fault, given the cluster and the node.
@@ -118,8 +121,8 @@ class TableTests(SynchronousTestCase):
             wrong = [
                 f"{name}: {self.seconds[name]:.2f} s, {result and result.value!r}"
                 for name, (_, result) in ends.items()
-                if isinstance(result, Failure)
-                or self.seconds[name] > dict(limits).get(name, SECONDS_MAX)
+                if (isinstance(result, Failure) and name not in self.may_fail)
+                or self.seconds[name] > dict(limits).get(name, self.seconds_max)
             ]
             if wrong:
                 self.fail("\n".join([f"seed {self.seed}", *wrong]))
@@ -142,9 +145,8 @@ class TableTests(SynchronousTestCase):
         self.test_cut_from_the_nodes()
 
     def test_cut_from_the_client(self):
-        """The node still leads. A cut cannot be told from a slow upload, which keeps its time."""
-        limits = [("put large, warm", 4.0)]
-        self.assert_all_go_on(lambda cluster, node: cluster.cut(node.name, "client"), limits=limits)
+        """The node still leads."""
+        self.assert_all_go_on(lambda cluster, node: cluster.cut(node.name, "client"))
 
     def test_other_partitions_have_no_quorum(self):
         down = ("node-1", "node-2")
@@ -161,6 +163,44 @@ class TableTests(SynchronousTestCase):
             last.stop().addCallback(lambda _: cluster.reactor.callLater(0.1, last.start))
 
         self.assert_all_go_on(restart)
+
+    def assert_all_survive_forgotten_flows(self, is_forgotten):
+        def forget(cluster, _):
+            for host in cluster._network._hosts.values():
+                for end in host.transports:
+                    end.loses_data = is_forgotten(end.host.ip, end.other.host.ip)
+
+        self.seconds_max = 5.0
+        self.may_fail = ("ask, warm", "status, warm")  # they promise to send only once
+        self.assert_all_go_on(forget)
+
+    def test_the_flows_of_the_client_are_forgotten(self):
+        self.assert_all_survive_forgotten_flows(lambda *ends: testing.CLIENT_IP in ends)
+
+    def test_all_flows_are_forgotten(self):
+        self.assert_all_survive_forgotten_flows(lambda *_: True)
+
+    def test_slow_link(self):
+        """6 Mbit/s, so that the large put needs most of its timeout."""
+        slow = {testing.CLIENT_IP: 750e3}
+        limits = [("put large, warm", 4.5), ("put large, new", 4.5)]
+        self.assert_all_go_on(lambda it, _: it._network.slow_hosts.update(slow), limits=limits)
+
+    def test_long_round_trip_with_tls(self):
+        """Each call has its usual timeout, and a row makes several."""
+        certificates, config = Certificates(), testing.NodeConfig
+
+        def move_away(cluster, _):
+            cluster._network.delay_seconds = lambda *ends: (
+                0.15 if testing.CLIENT_IP in ends else 0.001
+            )
+
+        self.patch(
+            testing, "NodeConfig", lambda **it: config(**it, cert=certificates.node(it["name"]))
+        )
+        self.patch(testing, "Client", partial(Client, cert=certificates.admin()))
+        self.seconds_max = 8.0
+        self.assert_all_go_on(move_away)
 
     def test_each_public_method_has_a_row(self):
         """The asyncio and blocking clients have the same ones (`tests.client.test_forms`)."""
