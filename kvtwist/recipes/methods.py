@@ -18,9 +18,9 @@ from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats, prefixes
-from kvtwist.recipes.queues.managing.stats import CappedStats, capped_stats
+from kvtwist.recipes.queues.managing.stats import CappedStats, stats_of
 from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, Policy
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import source_of
 from kvtwist.recipes.registrations import Registering, Registration
@@ -174,5 +174,4 @@ class Recipes:
     ) -> list[CappedStats]:
         found = await prefixes(self._kv, prefix, scan_all)
         layouts, turns = map(Layout, found), Semaphore(QUEUES_AT_ONCE)
-        sources = (source_of(self._kv, each.name, each, Policy()) for each in layouts)
-        return [*await all_of(turns.run(capped_stats, each, count_max) for each in sources)]
+        return [*await all_of(turns.run(stats_of, self._kv, each, count_max) for each in layouts)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -61,7 +62,7 @@ def _id_unless_all(
 _prefix_option = click.option(
     "--prefix",
     callback=lambda _, __, given: None if given is None else os.fsencode(given),
-    help='The PREFIX that "kvcli queue list" shows. Needed only if several queues have NAME.',
+    help='The PREFIX that "kvcli queue list" shows. Needed if several queues may have NAME.',
 )
 
 
@@ -93,9 +94,14 @@ async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all:
     stay for 30 days after their last use. With a limited certificate, it lists those that you may
     read.
     """
-    queues = await client.queues(prefix, scan_all=scan_all)
-    print_queues(printer, queues)
-    if not queues and not printer.as_json:
+    from kvtwist.cli.queues.listing import read_index
+    from kvtwist.recipes.queues.managing.stats import stats_of
+
+    index = await read_index(client._kv, prefix, scan_all)
+    listing = await index.read_each(partial(stats_of, client._kv))
+    print_queues(printer, [each.stats for each in listing.rows.values()])
+    listing.check_complete()
+    if not listing.rows and not printer.as_json:
         printer.error(
             "no queues" if scan_all else "no queues in the index; --scan-all reads all keys"
         )
@@ -180,9 +186,7 @@ async def put(
     warning; give it the --prefix that its workers will have. With --id, it is safe to repeat the
     command until the job is done.
     """
-    from kvtwist.cli.queues.names import find
-
-    named = await find(client, name, prefix)
+    named = await _find(client, printer, name, prefix)
     job = named.queue.enqueue(value, id=job_id, delay_seconds=delay or 0)
     (added,) = await client.batch(job)
     if printer.as_json:
@@ -242,7 +246,7 @@ def _confirm_cancelling(
     async def amount(client: Client) -> str:
         from kvtwist.cli.queues.names import find
 
-        stats = await (await find(client, name, prefix)).queue.stats()
+        stats = await (await find(client, name, prefix, is_strict=True)).queue.stats()
         jobs = counted(stats.waiting + stats.delayed + stats.running, "job")
         return f"{jobs} and {counted(stats.dead, 'dead letter')} of the queue {excerpt(name)}"
 
@@ -274,7 +278,7 @@ async def cancel(
     """
     from kvtwist.recipes.queues.queue import cancel_all
 
-    if (named := await _existing(client, printer, name, prefix)) is None:
+    if (named := await _existing(client, printer, name, prefix, is_strict=is_all)) is None:
         return EXIT_NOT_FOUND
     fields = queue_fields(name, named.prefix)
     if job_id is None:
@@ -303,10 +307,14 @@ async def workers(client: Client, printer: Printer, prefix: bytes) -> int:
     Only "kvcli queue work" and "manage.py kvworker" list themselves.
     The figures lag by up to 3 seconds. A killed worker stays for a minute after REPORTED.
     """
-    from kvtwist.recipes.queues.managing.workers import all_workers
+    from kvtwist.cli.queues.listing import read_index
+    from kvtwist.recipes.queues.managing.workers import list_workers
 
-    found = await all_workers(client._kv, prefix)
+    index = await read_index(client._kv, prefix)
+    listing = await index.read_each(partial(list_workers, client._kv))
+    found = [(queue, each) for queue, own in listing.rows.items() for each in own]
     print_workers(printer, found)
+    listing.check_complete()
     if not found and not printer.as_json:
         printer.error("no workers are listed; programs that call work() or take() never are")
     return EXIT_OK
@@ -321,10 +329,14 @@ async def schedules(client: Client, printer: Printer, prefix: bytes) -> int:
     Times are in UTC. If NEXT has passed, no process runs that schedule. SKIPPED appears once a
     schedule with overlap=False has left out a time.
     """
-    from kvtwist.recipes.queues.scheduling.listing import all_schedules
+    from kvtwist.cli.queues.listing import read_index
+    from kvtwist.recipes.queues.scheduling.listing import list_schedules
 
-    found = await all_schedules(client._kv, prefix)
+    index = await read_index(client._kv, prefix)
+    listing = await index.read_each(partial(list_schedules, client._kv))
+    found = [(queue, each) for queue, own in listing.rows.items() for each in own]
     print_schedules(printer, found)
+    listing.check_complete()
     if not found and not printer.as_json:
         printer.error("no schedules")
     return EXIT_OK
@@ -398,12 +410,21 @@ async def metrics(
     return await exporter.ended
 
 
-async def _existing(
-    client: Client, printer: Printer, name: bytes, prefix: bytes | None
-) -> Named | None:
+async def _find(
+    client: Client, printer: Printer, name: bytes, prefix: bytes | None, is_strict: bool = False
+) -> Named:
     from kvtwist.cli.queues.names import find
 
-    named = await find(client, name, prefix)
+    named = await find(client, name, prefix, is_strict)
+    if named.warning:
+        printer.error(f"warning: {named.warning}")
+    return named
+
+
+async def _existing(
+    client: Client, printer: Printer, name: bytes, prefix: bytes | None, is_strict: bool = False
+) -> Named | None:
+    named = await _find(client, printer, name, prefix, is_strict)
     if not named.exists:
         detail = "" if prefix is None else f" with the prefix {excerpt(prefix)}"
         printer.error(f"there is no queue {excerpt(name)}{detail}: see kvcli queue list")

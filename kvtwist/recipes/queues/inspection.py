@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
@@ -170,12 +170,17 @@ async def version_of_value(source: Source, stored_id: bytes) -> int:
     return sum([each.version async for each in scan])
 
 
-async def prefixes(kv: KV, prefix: bytes, is_thorough: bool) -> list[bytes]:
-    """Of the queues in the index; if *is_thorough*, also of those among all keys."""
-    found = set[bytes]()
+async def prefixes(
+    kv: KV, prefix: bytes, is_thorough: bool, scan: Callable[..., AsyncIterator[Item]] | None = None
+) -> list[bytes]:
+    """Of the queues in the index; if *is_thorough*, also of those among all keys.
+
+    :param scan: replaces `KV.scan`, for whole keys.
+    """
+    found, scan = set[bytes](), scan or kv.without_prefix().scan
     for whole in _readable(kv, kv.prefix + prefix):
         for hidden in (INDEX_PREFIX, b"") if is_thorough else (INDEX_PREFIX,):
-            async for item in kv.without_prefix().scan(hidden + whole, keys_only=True):
+            async for item in scan(hidden + whole, keys_only=True):
                 if hidden or not item.key.startswith(INDEX_PREFIX):
                     found.add(prefix_of(item.key.removeprefix(hidden + kv.prefix)))
     # Any client can write keys that only look like those of a queue.

@@ -76,7 +76,8 @@ function headline(isStale) {
   if (overview.trouble) return ["bad", "The queues cannot be read. The page keeps trying.", overview.trouble];
   if (!overview.answer) return ["info", "Reading the queues…", ""];
   if (isStale) return ["warn", "Waiting for an answer.", `The figures below are ${overview.age} old.`];
-  const { queues } = overview.answer;
+  const { queues, missing } = overview.answer;
+  if (missing) return ["bad", "Some queues cannot be read. The page keeps trying.", capitalized(missing)];
   if (!queues.length) return ["info", "There are no queues.", "A queue appears here once a program uses it."];
   const sums = { capped: queues.flatMap(queue => queue.capped) };
   for (const state of JOB_STATES) sums[state] = total(queues, state);

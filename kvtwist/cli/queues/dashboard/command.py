@@ -52,7 +52,7 @@ async def dashboard(
     from kvtwist.web.server import HttpPort
 
     server, secret = QueueDashboard(client, prefix, count_max), new_secret()
-    await server.layouts()  # a wrong address or certificate fails here, and not in the browser
+    await server.index()  # a wrong address or certificate fails here, and not in the browser
     HttpPort(reactor, Address(LOOPBACK, port), {}, server.paths(secret, "/")).listen("--port")
     printer.line(f"Dashboard: http://localhost:{port}/#{secret}")
     printer.flush()

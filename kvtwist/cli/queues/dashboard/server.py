@@ -20,12 +20,12 @@ from kvtwist.cli.queues.dashboard.rows import (
     parse_queue_address,
     queue_row,
 )
+from kvtwist.cli.queues.listing import Index, read_index
 from kvtwist.cli.queues.names import queue_of
 from kvtwist.client import Client
-from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import ConfigurationError, KvtwistError
-from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, STATES, JobState, prefixes
+from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, STATES, JobState
 from kvtwist.recipes.queues.managing.stats import capped_stats
 from kvtwist.recipes.queues.managing.workers import list_workers
 from kvtwist.recipes.queues.model.layout import Layout
@@ -56,7 +56,7 @@ class QueueDashboard:
         self._prefix = prefix
         self._count_max = count_max
         self._turns = Semaphore(QUEUES_AT_ONCE)
-        self._index = CachedRead(self._kv.seconds, partial(prefixes, self._kv, prefix, False))
+        self._index = CachedRead(self._kv.seconds, partial(read_index, self._kv, prefix))
         self._queues: dict[str, CachedRead[Row]] = {}
         self._rows: list[Row] = []
         self._listing = lru_cache(LISTINGS_MAX)(self._new_listing)
@@ -74,31 +74,38 @@ class QueueDashboard:
             "/cancel": post(partial(self._change, Queue.cancel), "address", "id"),
         }
 
-    async def layouts(self) -> dict[str, Layout]:
-        """Return the queues in the index, by their addresses."""
+    async def index(self) -> Index:
         try:
-            layouts = map(Layout, await self._index.get())
+            return await self._index.get()
         except KvtwistError:
             self._forget([*self._queues])
             raise
-        return {address_of(each.name, each.client_prefix): each for each in layouts}
 
     async def overview(self, chosen: str) -> Row:
-        """Return all queues. The *chosen* queue is as fresh as if it were the only one."""
-        layouts = await self.layouts()
+        """Return the readable queues. The *chosen* queue is as fresh as if it were the only one."""
+        index = await self.index()
+        addresses = {each: address_of(each.name, each.client_prefix) for each in index.layouts}
         queues = self._queues = {
             address: self._queues.get(address)
             or CachedRead(self._kv.seconds, partial(self._turns.run, self._read_queue, layout))
-            for address, layout in layouts.items()
+            for layout, address in addresses.items()
         }
         all_seconds = _pause_seconds(self._rows)
         own_seconds = _pause_seconds(row for row in self._rows if row["address"] == chosen)
-        rows = self._rows = await all_of(
-            Deferred.fromCoroutine(read.get(own_seconds if address == chosen else all_seconds))
-            for address, read in queues.items()
-        )
+
+        async def read(layout: Layout) -> Row:
+            address = addresses[layout]
+            return await queues[address].get(own_seconds if address == chosen else all_seconds)
+
+        listing = await index.read_each(read)
+        rows = self._rows = [*listing.rows.values()]
         age_seconds = max((each.age_seconds for each in queues.values()), default=0)
-        return {"prefix": shown(self._prefix), "queues": rows, "age_seconds": age_seconds}
+        return {
+            "prefix": shown(self._prefix),
+            "queues": rows,
+            "age_seconds": age_seconds,
+            "missing": str(listing.error or ""),
+        }
 
     async def _read_queue(self, layout: Layout) -> Row:
         source = source_of(self._kv, layout.name, layout, Policy())

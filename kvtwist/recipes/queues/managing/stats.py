@@ -7,9 +7,11 @@ from contextlib import aclosing
 from math import inf
 from typing import NamedTuple
 
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.inspection import STATES, Found, JobState, QueueStats, entries, state_of
-from kvtwist.recipes.queues.model.layout import due_seconds
-from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.model.layout import Layout, due_seconds
+from kvtwist.recipes.queues.model.policy import Policy
+from kvtwist.recipes.queues.source import Source, source_of
 
 
 class CappedStats(NamedTuple):
@@ -29,6 +31,11 @@ class CappedStats(NamedTuple):
 
 async def stats(source: Source) -> QueueStats:
     return (await capped_stats(source, inf)).stats
+
+
+async def stats_of(kv: KV, layout: Layout, count_max: float = inf) -> CappedStats:
+    """Count the jobs of a queue that was found in the index."""
+    return await capped_stats(source_of(kv, layout.name, layout, Policy()), count_max)
 
 
 async def capped_stats(source: Source, count_max: float) -> CappedStats:
