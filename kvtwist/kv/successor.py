@@ -20,6 +20,8 @@ from typing import Final, Generic, TypeVar
 from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.python.failure import Failure
 
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.kv.sending.links import Links, log_if_bug
 from kvtwist.kv.sending.retries import whole_ms
 from kvtwist.kv.view import View
@@ -32,6 +34,10 @@ PROBE_KEY: Final = b"kvtwist-probe"
 CLIENTS_MAX: Final = 3
 """So many of the latest successors are kept, in case they return. Each goes on connecting."""
 LEFT: Final = "this client has left that cluster for an earlier one"
+NO_RESTORE: Final = (
+    "shows no sign of a restore, so the nodes may have lost all data: mirrors and registrations "
+    "follow it anyway. Restore a backup; to keep a client from following, pin its cluster id"
+)
 
 
 _Client = TypeVar("_Client", bound=View)
@@ -78,10 +84,10 @@ class Successor(Generic[_Client]):
 
     async def _ask(self, client: _Client) -> None:
         client.links.former_id = self._all_links()[-1].cluster_id
-        cluster_id = (await client.runner.topology(client.timeout_seconds, True)).cluster_id
-        is_new = cluster_id not in ("", *(each.cluster_id for each in self._all_links()))
+        found = await client.runner.topology(client.timeout_seconds, True)
+        is_new = found.cluster_id not in ("", *(each.cluster_id for each in self._all_links()))
         if is_new and not await self._return_to_first_serving(self._all_links()):
-            self._move_to(client)
+            self._move_to(client, found)
 
     def _answered(self, result: Failure | None, client: _Client) -> None:
         if result is not None:
@@ -93,7 +99,7 @@ class Successor(Generic[_Client]):
             if not caller.called:  # the callback of another one may have cancelled it
                 caller.callback(self._clients[-1] if self._clients else None)
 
-    def _move_to(self, client: _Client) -> None:
+    def _move_to(self, client: _Client, found: PartitionMap) -> None:
         if self._links.is_stopped:
             return
         client.links.log, client.links.on_call = self._links.log, self._links.on_call
@@ -102,6 +108,8 @@ class Successor(Generic[_Client]):
             self._clients.pop(0).runner.close()
         news = "is another one now: only mirrors and registrations follow it"
         self._links.log_change("the cluster", news)
+        if not floor_of(each.identity for each in found.members):
+            self._links.log.error(f"the new cluster {found.cluster_id[:8]}", NO_RESTORE)
         if not self._is_probing:
             self._is_probing = True
             Deferred.fromCoroutine(self._probe_earlier()).addErrback(log_if_bug)

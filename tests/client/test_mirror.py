@@ -11,6 +11,7 @@ from kvtwist.kv.log import StandardLog
 from kvtwist.testing import SimulatedCluster
 from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster
+from tests.durable import DurableCluster
 from tests.node.test_restore import RestoreCase
 
 
@@ -130,6 +131,21 @@ class LifetimeTests(SynchronousTestCase):
 class RestoreTests(RestoreCase):
     snapshot = False
 
+    def test_an_empty_cluster_is_followed_with_an_error(self):
+        reader, writer, lines = self.cluster.client(), self.cluster.client(), Lines(self)
+        reader._kv.links.log = writer._kv.links.log = StandardLog()
+        mirror = self.result(reader.mirror("key-", snapshot=self.snapshot))
+        self.result(Deferred.fromCoroutine(writer.register("key-me", "here").__aenter__()))
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        empty = DurableCluster(3, 4)
+        empty.network = self.cluster.network
+        empty.found()
+        empty.run(30)
+        self.assertEqual((mirror.is_in_sync, mirror.copy()), (True, {b"key-me": b"here"}))
+        errors = [each.getMessage() for each in lines.records if each.levelname == "ERROR"]
+        self.assertEqual(["no sign of a restore" in each for each in errors], [True, True])
+
     def test_a_restored_cluster(self):
         """The mirror goes back to the backup, follows the new cluster, and leaves no connection."""
         self.result(self.begin_backup())
@@ -152,6 +168,7 @@ class RestoreTests(RestoreCase):
         restored.found()
         restored.run(20)
         self.assertEqual((mirror.is_in_sync, mirror, listener.known), (True, backed_up, backed_up))
+        self.assertNotIn("ERROR", [each.levelname for each in lines.records])
         self.assertEqual(lines.take().count("the cluster is another one now"), 1)
         writer = restored.client()
         self.result(writer.put("key-1", "new"))
