@@ -19,6 +19,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from twisted.logger import Logger
+
 from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.accusations import Peer
 from kvtwist.core.cluster.bootstrap import POLICY_TAG
@@ -43,6 +45,8 @@ from kvtwist.storage.layout import (
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.states import remove_group
 from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
+
+_log = Logger(namespace="kvtwist.storage")
 
 NODE_MARK = 0
 """The key of the node's own watermark (`DataDirectory.map_watermark`). Raft groups begin at 1."""
@@ -178,6 +182,13 @@ class DataDirectory:
             )
 
     def _count_start(self) -> None:
+        # Not by the count of starts: the first one may have crashed before it wrote its mark.
+        if self.topology is not None and NODE_MARK not in self.watermarks.known:
+            _log.warn(
+                "{path} was missing or empty, although this node has run before: it cannot check "
+                "whether its database is an old copy. Find out what has removed the file",
+                path=self._path / "marks",
+            )
         check_node_mark(self.watermarks.known, self.record, self.topology, self._path)
         self._save(replace(self.record, start_count=self.record.start_count + 1))
         self.watermarks.raise_to({NODE_MARK: self.map_watermark(_epoch_of(self.topology))})

@@ -116,8 +116,7 @@ class Witness:
         # The ends of the served runs show a fork in them, even after the lineage has dropped them.
         served = self._others.get(served_id(self._me), ())
         ended = tuple(each for each in self._earlier_runs if lineage.is_known(each, served))
-        if not lineage.contradicts(served, ended):  # a member may have passed on the run of a clone
-            self._adopt(served_id(self._me), ended)
+        self._adopt(served_id(self._me), ended)
 
     # -- the disk -------------------------------------------------------------------------------
 
@@ -309,6 +308,8 @@ class Witness:
 
     def _adopt(self, identity: str, told: Lineage) -> None:
         known = self._others.get(identity, ())
+        if lineage.contradicts(known, told):  # a member may have passed on the run of a clone
+            return
         both = lineage.merged(known, told)
         if both == known or not (known or self._make_room(identity)):
             return
