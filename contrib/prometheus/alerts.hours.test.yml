@@ -37,6 +37,25 @@ tests:
               description: "Make a new one, for a node with `kvcli cert node NAME --force`, and replace the file. For a proxy, the label `option` names the file."
               runbook: "docs/operations/security.md#renew-a-certificate"
 
+  - name: Two nodes see a client's old certificate, until it is renewed.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_expiring_certificates{job="kvtwist", instance="a", kind="client"}'
+        values: "0 1 1 0"
+      - series: 'kvtwist_expiring_certificates{job="kvtwist", instance="b", kind="client"}'
+        values: "0 1 0 0"
+    alert_rule_test:
+      - {eval_time: 0m, alertname: ClientCertificateExpires}
+      - {eval_time: 3m, alertname: ClientCertificateExpires}
+      - eval_time: 1m
+        alertname: ClientCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: kvtwist, kind: client, severity: warning}
+            exp_annotations:
+              summary: "A caller's certificate expires soon (client)."
+              description: "Run `kvcli status` as an admin to see whose it is, and renew it."
+              runbook: "docs/operations/runbooks.md#a-client-certificate-expires"
+
   - name: A certificate that ends in 30 days and 10 minutes.
     interval: 1m
     input_series:

@@ -188,6 +188,15 @@ groups:
           description: "Make a new one, for a node with `kvcli cert node NAME --force`, and replace the file. For a proxy, the label `option` names the file."
           runbook: "docs/operations/security.md#renew-a-certificate"
 
+      - alert: ClientCertificateExpires
+        expr: max by (job, kind) (kvtwist_expiring_certificates) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A caller's certificate expires soon ({{ $labels.kind }})."
+          description: "Run `kvcli status` as an admin to see whose it is, and renew it."
+          runbook: "docs/operations/runbooks.md#a-client-certificate-expires"
+
       # Each node is compared with the median of the nodes, so the clock of Prometheus does not matter.
       - alert: ClockSkew
         expr: abs((kvtwist_clock_timestamp_seconds - timestamp(kvtwist_clock_timestamp_seconds)) - on (job) group_left () quantile by (job) (0.5, kvtwist_clock_timestamp_seconds - timestamp(kvtwist_clock_timestamp_seconds))) > 1

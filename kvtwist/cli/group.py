@@ -225,9 +225,12 @@ class Invocation:
 
         :raises ConfigurationError: when they do not fit together.
         """
+        from kvtwist.cli.client_log import PrintedLog
         from kvtwist.client import Client
 
-        return Client(reactor, **self.client_options())
+        client = Client(reactor, **self.client_options())
+        client._kv.links.log = PrintedLog(self.printer)
+        return client
 
     def client_options(self) -> dict[str, Any]:
         """Return these options as the keywords of any client."""

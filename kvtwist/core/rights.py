@@ -156,11 +156,13 @@ class Certificate(NamedTuple):
 
     :ivar serial: its number, which no other certificate of the same authority has.
     :ivar end_seconds: when it ends, since 1970.
+    :ivar start_seconds: when it begins; 0 if that was not read.
     """
 
     principal: Principal
     serial: int
     end_seconds: float
+    start_seconds: float = 0.0
 
 
 def read_principal(uri: str) -> Principal:

@@ -87,6 +87,10 @@ class Log:
         """Log a warning, or with *error* an error and its traceback."""
         self._write(_line(subject, news), error, False)
 
+    def announce(self, subject: str, news: str) -> None:
+        """Log a warning that ``kvcli`` prints, too."""
+        self.report(subject, news)
+
     def callback_failed(self, name: str, error: BaseException) -> None:
         """Log a callback's error, at the only level that Twisted shows without a configured log."""
         self._write(_line(name, "has failed"), error, True)

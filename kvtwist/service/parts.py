@@ -25,6 +25,7 @@ from kvtwist.node.monitoring.story_log import StoryLog
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.port.access import responders_by_kind
 from kvtwist.node.port.admission import Admission
+from kvtwist.node.port.expiring_certificates import ExpiringCertificates
 from kvtwist.node.port.hello import Greeter, MemberGreeter
 from kvtwist.node.port.server import Server
 from kvtwist.node.port.tunnels import Tunnels
@@ -88,8 +89,13 @@ class Parts:
         self.cluster, self.events, self.peers = shared.cluster, shared.events, assembly.peers
         self.tallies = tallies = Tallies()
         sampler = Sampler(self.cluster, assembly.admission.addresses, shared.seconds)
+        expiring = ExpiringCertificates(
+            assembly.admission.addresses, environment.tls, environment.wall_seconds
+        )
         responders = responders_by_kind(
-            _responders(assembly, tallies, sampler, trouble), self.events, tallies.by_command
+            _responders(assembly, tallies, sampler, expiring, trouble),
+            self.events,
+            tallies.by_command,
         )
         sampler.tables = responders.values()
         self.server = Server(
@@ -104,6 +110,7 @@ class Parts:
             wall_seconds=environment.wall_seconds,
             tls=environment.tls,
             is_engine_full=assembly.is_engine_full,
+            on_lost=expiring.connection_lost,
         )
         if raft:
             raft.revocations.on_change = self._close_revoked
@@ -126,6 +133,7 @@ class Parts:
                 started_ms=shared.handshakes.started_ms,
                 wall_seconds=environment.wall_seconds,
                 tls=environment.tls,
+                expiring=expiring,
                 durable=raft.reports if raft else None,
             )
         for notify in (
@@ -198,7 +206,11 @@ class Parts:
 
 
 def _responders(
-    assembly: Assembly, tallies: Tallies, sampler: Sampler, trouble: Callable[[], str]
+    assembly: Assembly,
+    tallies: Tallies,
+    sampler: Sampler,
+    expiring: ExpiringCertificates,
+    trouble: Callable[[], str],
 ) -> dict[type[amp.Command], Responder]:
     shared, router = assembly.shared, assembly.router
     greeter = Greeter(
@@ -223,6 +235,7 @@ def _responders(
         uptime_ms=shared.uptime_ms,
         wall_seconds=shared.environment.wall_seconds,
         security_notice=shared.environment.security_notice,
+        expiring=expiring,
         wants_rare_pings=lambda: assembly.admission.wants_rare_pings,
     )
     tunnels = Tunnels(

@@ -348,7 +348,8 @@ def certificate_of(found: dict[str, Any] | None) -> Certificate:
     except ConfigurationError as error:
         raise HelloRefused(str(error), reason="certificate") from error
     end_seconds = ssl.cert_time_to_seconds(found["notAfter"])
-    return Certificate(principal, int(found["serialNumber"], 16), end_seconds)
+    start_seconds = ssl.cert_time_to_seconds(found["notBefore"])
+    return Certificate(principal, int(found["serialNumber"], 16), end_seconds, start_seconds)
 
 
 def check_node_certificate(tls: Tls, name: str) -> None:

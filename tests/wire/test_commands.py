@@ -294,7 +294,7 @@ class CommandTests(SynchronousTestCase):
                     "cluster_version?", "cluster_version_supported?", "cluster_version_max?",
                     "rolled_back?", "diverged?", "clones?", "in_doubt?", "sync_ms?", "is_slow?",
                     "free_bytes?", "free_bytes_min?", "syncs?", "not_ready?", "distant?",
-                    "disk_unknown?", "is_overloaded?",
+                    "disk_unknown?", "is_overloaded?", "expiring_certificates?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],

@@ -144,7 +144,8 @@ def read_certificate(data: bytes) -> Certificate:
     except (ValueError, x509.ExtensionNotFound) as error:
         raise ConfigurationError("it has no certificate of a node, admin or client") from error
     end_seconds = certificate.not_valid_after_utc.timestamp()
-    return Certificate(read_principal(uri), certificate.serial_number, end_seconds)
+    start_seconds = certificate.not_valid_before_utc.timestamp()
+    return Certificate(read_principal(uri), certificate.serial_number, end_seconds, start_seconds)
 
 
 def write_file(path: Path, data: bytes, mode: int) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist.core.address import Address
+from kvtwist.core.certificate_expiry import expiry_notes
 from kvtwist.core.cluster.cluster_ids import Vote
 from kvtwist.core.cluster.cluster_version import FIRST_VERSION, Support, blockers
 from kvtwist.core.cluster.groups import meta_voters
@@ -378,6 +379,7 @@ class ClusterStatus:
         """
         assert self.partition_map is not None
         about_security = [answer.get("security") or "" for answer in self.by_name().values()]
+        about_security += expiry_notes(self.by_name().values())
         old_copies, has_diverged = self._old_copies(), self.divergence() is not None
         about_rollbacks = [*rollback_notes(old_copies.values(), has_diverged)]
         alarm = self.alarm()

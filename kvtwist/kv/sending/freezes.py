@@ -20,13 +20,13 @@ class Freezes:
     """
 
     def __init__(self, reactor: Any) -> None:
-        self._wall_seconds = _unix_seconds if IReactorCore.providedBy(reactor) else reactor.seconds
-        self._ran_at = self._wall_seconds()
+        self.wall_seconds = _unix_seconds if IReactorCore.providedBy(reactor) else reactor.seconds
+        self._ran_at = self.wall_seconds()
         self._count = 0
 
     def count(self) -> int:
         """Return the number of freezes so far, including one that has just ended."""
-        before, self._ran_at = self._ran_at, self._wall_seconds()
+        before, self._ran_at = self._ran_at, self.wall_seconds()
         if abs(self._ran_at - before) > FREEZE_SECONDS_MIN:
             self._count += 1
         return self._count

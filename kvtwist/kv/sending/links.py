@@ -26,6 +26,7 @@ from kvtwist.core.rights import ALL_KEYS
 from kvtwist.endpoint import Dialer, is_name
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
 from kvtwist.forks import after_fork, notice_fork
+from kvtwist.kv.expiry_warning import ExpiryWarning
 from kvtwist.kv.log import Hook, Log
 from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.kv.sending.connection_log import ConnectionLog
@@ -113,6 +114,7 @@ class Links:
         self._routes: dict[Address, Route] = {}
         self._last_seen: dict[Address, Vote] = {}
         self._tls = tls
+        self._expiry = ExpiryWarning(tls)
         self._is_local = tls is None and not insecure
         self.named = tuple(addresses)
         if elsewhere := [each for each in self.named if self._is_too_far(each)]:
@@ -237,6 +239,7 @@ class Links:
     def _pinged(self, link: Link) -> None:
         """*link* may have become quiet, or be heard again."""
         self.freezes.count()
+        self._expiry.check(self.log, self.freezes.wall_seconds())
         route = self._routes.get(link.address)
         if link.is_quiet or (route and (route.link is not route.direct or route.detour.link)):
             self._choose(self.all())
@@ -246,6 +249,7 @@ class Links:
     def _link_changed(self, link: Link) -> None:
         if link.connection is not None:
             self.on_open()
+            self._expiry.check(self.log, self.freezes.wall_seconds())
         route = self._routes.get(link.address)
         if self.log.wants_debug and not self.is_stopped:
             kind = "connection" if route and route.direct is link else "tunnel"

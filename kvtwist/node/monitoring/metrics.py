@@ -26,6 +26,7 @@ from kvtwist.node.membership.peers import Peers
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.partitions.status import PartitionFigures
+from kvtwist.node.port.expiring_certificates import ExpiringCertificates
 from kvtwist.node.port.server import Server
 from kvtwist.node.requests.router import Router
 from kvtwist.node.transactions.recovery import InDoubt
@@ -74,6 +75,7 @@ class NodeMetrics:
         started_ms: int,
         wall_seconds: Callable[[], float],
         tls: Tls | None,
+        expiring: ExpiringCertificates,
         durable: DurableReports | None,
     ) -> None:
         self._cluster = cluster
@@ -86,6 +88,7 @@ class NodeMetrics:
         self._started_ms = started_ms
         self._wall_seconds = wall_seconds
         self._tls = tls
+        self._expiring = expiring
         self._durable = durable
         self._counts = Counter(dict.fromkeys(_COUNTED, 0))
         self._led: set[int] = set()
@@ -131,6 +134,7 @@ class NodeMetrics:
             meaning = "Unix time at which this node's certificate expires."
             end_seconds = self._tls.credentials().own.end_seconds
             yield gauge("kvtwist_certificate_expiry_timestamp_seconds", meaning, end_seconds)
+            yield self._expiring.metric()
         yield from self._partition_metrics()
         yield from self._transaction_metrics(durable.in_doubt() if durable else [])
         yield from self._member_metrics()

@@ -16,6 +16,7 @@ from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.partitions.status import PartitionFigures, StatusPage
+from kvtwist.node.port.expiring_certificates import ExpiringCertificates
 from kvtwist.node.requests.router import Router
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.event_codec import write_events
@@ -72,6 +73,7 @@ class StatusResponders:
         uptime_ms: Callable[[], int],
         wall_seconds: Callable[[], float],
         security_notice: Callable[[], str],
+        expiring: ExpiringCertificates,
         wants_rare_pings: Callable[[], bool],
     ) -> None:
         self._cluster = cluster
@@ -85,6 +87,7 @@ class StatusResponders:
         self._uptime_ms = uptime_ms
         self._wall_seconds = wall_seconds
         self._security_notice = security_notice
+        self._expiring = expiring
         self._wants_rare_pings = wants_rare_pings
 
     def responders(self) -> dict[type[amp.Command], Responder]:
@@ -114,8 +117,9 @@ class StatusResponders:
             topology, leaders, self._reports.suspects(), self._reports.is_switch_stuck()
         )
 
-    def _status(self, _: Connection, arguments: Arguments) -> Arguments:
+    def _status(self, caller: Connection | None, arguments: Arguments) -> Arguments:
         topology, me, support = self._cluster.topology, self._cluster.me, self._handshakes.support
+        expiring = self._expiring.status(None if caller is None else caller.principal)
         return {
             **write_member(me),
             "software": __version__,
@@ -128,6 +132,7 @@ class StatusResponders:
             "silent": sorted(self._events.silent_members),
             "seen": [],
             "security": self._security_notice(),
+            "expiring_certificates": expiring or None,
             "unknown_peers": [str(address) for address in self._cluster.unknown_peers],
             "cluster_version": topology.cluster_version if topology else None,
             "cluster_version_supported": support.version,

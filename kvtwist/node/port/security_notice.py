@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
+from kvtwist.core.certificate_expiry import WARNING_DAYS
 from kvtwist.node.config import NodeConfig
 from kvtwist.wire.tls import Tls
-
-WARNING_DAYS = 30
-"""So many days before its certificate ends, a node says so."""
 
 
 def security_notice(config: NodeConfig, tls: Tls | None, now_seconds: float) -> str:

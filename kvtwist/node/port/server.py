@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.core.rights import ANY_CALLER, Kind, Principal
+from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal
 from kvtwist.errors import HelloRefused
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.connections import MemberConnections
@@ -51,6 +51,7 @@ class Server(Factory):
     :param responders: by the kind of the caller.
     :param tls: the certificate of the node, if it has one.
     :param is_engine_full: as for `AdmissionControl`.
+    :param on_lost: gets the certificate of each connection that has closed.
     """
 
     noisy = False
@@ -69,8 +70,10 @@ class Server(Factory):
         wall_seconds: Callable[[], float],
         tls: Tls | None = None,
         is_engine_full: Callable[[], bool] = bool,
+        on_lost: Callable[[Certificate | None], None] = lambda _: None,
     ) -> None:
         self._tls = tls
+        self._on_lost = on_lost
         self._reactor = reactor
         self._responders = responders
         self._admission = admission
@@ -144,6 +147,7 @@ class Server(Factory):
     def _connection_lost(self, connection: Connection, host: str) -> None:
         if connection.drop_cause:
             self._events.dropped(connection.drop_cause)
+        self._on_lost(connection.certificate)
         self._admission.remove(connection)
         self._memory_limit.account(connection, host, 0)
 

@@ -31,6 +31,7 @@ _SEEN: Pairs = [
     (b"for_ms", Natural()),
     (b"accusers", amp.ListOf(amp.Unicode())),
 ]
+_EXPIRING: Pairs = [(b"holder", amp.Unicode()), (b"left_seconds", Natural())]
 _CLONE: Pairs = [
     (b"name", amp.Unicode()),
     (b"address", amp.Unicode()),
@@ -91,6 +92,8 @@ class Status(amp.Command):
       long, and according to whom. It is empty in memory.
     * ``unknown_peers``: the addresses in its ``--peers`` that no member has.
     * ``security``: what people should do about the security of the node, as a sentence.
+    * ``expiring_certificates``: up to 20 recent callers whose certificates expire soon, each with
+      ``holder`` and ``left_seconds``. Except for admins, all others share one empty ``holder``.
     * ``reads`` and ``writes``: how many requests of clients it has answered since it started.
     * ``durations``: how many of them took how long, without long polls
       (`kvtwist.core.status.histogram.BOUNDS_SECONDS`).
@@ -159,6 +162,7 @@ class Status(amp.Command):
         (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
         (b"disk_unknown", amp.Unicode(optional=True)),
         (b"is_overloaded", amp.Boolean(optional=True)),
+        (b"expiring_certificates", amp.AmpList(_EXPIRING, optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 
