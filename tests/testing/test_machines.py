@@ -241,9 +241,9 @@ class ConnectionTests(WorldCase):
         self.network.quality = NetworkQuality(bytes_per_second=1000.0)
         self.mine.write(b"x" * 1000)
         self.run_for(0.9)
-        self.assertEqual(self.heard_there, [])
+        self.assertEqual(b"".join(self.heard_there), b"x" * 850)
         self.run_for(0.2)
-        self.assertEqual(len(self.heard_there), 1)
+        self.assertEqual(b"".join(self.heard_there), b"x" * 1000)
 
 
 class DiskTests(WorldCase):

@@ -36,15 +36,15 @@ class EachTests(SynchronousTestCase):
         self.assertEqual(self.cluster.nodes[1].cluster.saved.is_shared, self.layout == "auto")
 
     def test_a_nat_forgets_all_flows(self):
-        """The client gives a connection up after four pings, so only the first call is slow."""
+        """The client replaces a dead connection, so only the first call is slow."""
         for delay_seconds in (3, 3.25, 3.5, 3.75):
             self.cluster.run(delay_seconds)
             for number in (1, 2, 3):
                 for end in self.cluster.network.transports(CLIENT_IP, ip_of(number)):
                     end.loses_data = end.other.loses_data = True
             began = self.cluster.network.clock.now
-            self.cluster.network.result_of(self.client.with_timeout(7).put("first", ""))
-            self.assertGreater(self.cluster.network.clock.now - began, 3)
+            self.cluster.network.result_of(self.client.put("first", ""))
+            self.assertGreater(self.cluster.network.clock.now - began, 1)
             for number in range(18):
                 self.put(str(number))
         self.assertEqual(self.cluster.network.result_of(self.client.count("")), 19)
