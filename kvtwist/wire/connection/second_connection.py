@@ -23,8 +23,10 @@ from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
 
 HELLO_SECONDS: Final = 3.0
+SILENT_SECONDS: Final = 1.0
+"""It gets no pings, and counts as dead if a request meets so much more silence than its `Hello`."""
 GRACE_SECONDS: Final = 0.2
-"""A peer that resumes may answer the new connection first. Lost packets take as long to repeat."""
+"""A peer that resumes may answer the new connection first."""
 
 
 class SecondConnection:
@@ -49,17 +51,26 @@ class SecondConnection:
         self._seconds = timeouts.seconds
         self._check = check
         self._own = Connection(timeouts)
+        self._reads_at_use, self._answer_due = -1, 0.0
         self._opening = Deferred.fromCoroutine(self._open(make_endpoint(self.dialer), first))
         self._opening.addErrback(lambda _: self._own.abort())  # the link goes on as without it
 
-    @property
-    def connection(self) -> Connection | None:
-        """``None`` unless it is open, and leads to the same node as the first."""
-        return self._own if self._own.connected and self._own.handshake is not None else None
+    def for_request(self) -> Connection | None:
+        """Return the connection, if it works and leads to the same node, and expect an answer."""
+        if not self._is_usable():
+            return None
+        if self._own.reads != self._reads_at_use:
+            seconds = SILENT_SECONDS + self._own.calls_in_flight.round_trip_seconds
+            self._reads_at_use, self._answer_due = self._own.reads, self._seconds() + seconds
+        return self._own
+
+    def _is_usable(self) -> bool:
+        is_silent = self._own.reads == self._reads_at_use and self._seconds() > self._answer_due
+        return bool(self._own.connected) and self._own.handshake is not None and not is_silent
 
     @property
     def has_failed(self) -> bool:
-        return self._opening.called and self.connection is None
+        return self._opening.called and not self._is_usable()
 
     def close(self) -> None:
         self._opening.cancel()

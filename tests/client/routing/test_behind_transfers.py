@@ -4,7 +4,7 @@ from twisted.internet.defer import ensureDeferred
 
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.calls import PARKED_ANSWER_SECONDS
-from tests.cluster import CLIENT_IP
+from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase
 
 
@@ -41,3 +41,18 @@ class DeadlineTests(DownloadCase):
     def test_a_watch_starts_despite_a_long_round_trip(self):
         self.network.delay_seconds = lambda *_: 0.8
         self.result(ensureDeferred(self.cluster.client(timeout_seconds=20).watch("a").__aenter__()))
+
+
+class SecondConnectionTests(DownloadCase):
+    def setUp(self):
+        super().setUp()
+        self.losses = []
+        self.held = self.result(self.client.lock("a", on_lost=lambda: self.losses.append(1)).take())
+        self.downloading = self.download()
+        self.cluster.run(6)
+        _, self.second = self.network.transports(CLIENT_IP, ip_of(1))
+
+    def test_a_dead_one_is_replaced(self):
+        self.second.loses_data = True
+        self.network.result_of(self.downloading, 60)
+        self.assertEqual(self.losses, [])
