@@ -124,7 +124,7 @@ class _Rows:
             (sound if self._is_sound(row) else unsound).append(row)
         pairs = [(row, self._repaired(row)) for row in sorted(unsound, key=self._present_voters)]
         if self._may_move(unsound):
-            pairs += [(row, self._moved(row)) for row in sorted(sound, key=self._size)]
+            pairs += [(row, self._moved(row)) for row in sound]
         return [self._arranged(after) for before, after in pairs if after is not before]
 
     def _present_voters(self, row: Group) -> int:
@@ -132,9 +132,6 @@ class _Rows:
 
     def _can_receive(self, name: str) -> bool:
         return not self._seen.is_silent(name) and name not in self._full
-
-    def _size(self, row: Group) -> int:
-        return self._seen.sizes.get(row.id, 0)
 
     def _length(self, row: Group) -> int:
         """The number of voters that the group should have."""

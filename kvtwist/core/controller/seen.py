@@ -35,7 +35,6 @@ class Seen:
     :ivar alive_seconds: for how long each alive member has been alive, with the controller itself.
     :ivar silent_seconds: for how long each silent member has been silent.
     :ivar dead: the members that are dead, as all members say together (`kvtwist.core.swim`).
-    :ivar sizes: the bytes of each group. Groups may be missing.
     :ivar voters: the ids of the voters that each group has now, as its leader says. It has only
         groups whose row is under way. The row does not say which of its replicas vote already.
     :ivar full_seconds: for how long each alive member has accepted no data. Its disk is full, or
@@ -58,7 +57,6 @@ class Seen:
     alive_seconds: Mapping[str, float] = field(default_factory=dict)
     silent_seconds: Mapping[str, float] = field(default_factory=dict)
     dead: Collection[str] = ()
-    sizes: Mapping[int, int] = field(default_factory=dict)
     voters: Mapping[int, Collection[int]] = field(default_factory=dict)
     full_seconds: Mapping[str, float] = field(default_factory=dict)
     supports: Mapping[str, Support | None] = field(default_factory=dict)

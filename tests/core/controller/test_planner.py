@@ -491,15 +491,6 @@ class MoveTests(SynchronousTestCase):
         begun = [id for id, row in after.groups.items() if row.is_under_way]
         self.assertEqual(begun, [GROUP])
 
-    def test_small_partitions_first(self) -> None:
-        first = with_state(join(topology(3), new_member(4), Seen()), "node-4", ACTIVE)
-        sizes = {id: 1000 - id for id in first.groups}
-        after = next_map(first, Seen(sizes=sizes))
-        assert after is not None
-        begun = [id for id, row in after.groups.items() if row.is_under_way]
-        moves = [id for id, row in target_of(after).items() if "node-4" in row]
-        self.assertEqual(begun, moves[-COPIES_MAX:])
-
     def test_new_owner(self) -> None:
         """If only the owner differs, no data moves, and the generation stays."""
         first = topology(3, partitions=1)
