@@ -92,11 +92,19 @@ class Support(NamedTuple):
 
 
 def needed_by(command: commands.Logged) -> int:
+    """Return the cluster version that *command* and all its operations need."""
+    kinds: list[type] = [type(command), *map(type, _operations_of(command))]
     if isinstance(command, steps.Prepare) and command.shares:
-        return SINCE[steps.Commit]
-    if not isinstance(command, commands.Write):
-        return SINCE[type(command)]
-    return max(SINCE[type(each)] for each in (command, *command.operations))
+        kinds.append(steps.Commit)
+    return max(SINCE[kind] for kind in kinds)
+
+
+def _operations_of(command: commands.Logged) -> Iterable[operations.Operation]:
+    if isinstance(command, steps.Begin | steps.Prepare | steps.Commit):
+        return command.part.operations
+    if isinstance(command, joint.JointCommit):
+        return [each for _, _, part in command.shares for each in part.operations]
+    return command.operations if isinstance(command, commands.Write) else ()
 
 
 def common_version(members: Mapping[str, Support | None]) -> int:

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.core.cluster import cluster_version
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, SINCE, Support
-from kvtwist.core.state import commands, operations
+from kvtwist.core.state import commands, joint, operations, steps
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError, Refused, Unavailable
 from kvtwist.node.membership import handshakes
@@ -155,6 +155,17 @@ class GateTests(VersionCase):
         self.assertIsInstance(self.propose(touch), Unavailable)
         self.cluster.run(RISE_SECONDS)
         self.assertNotIsInstance(self.propose(touch), KvtwistError)
+
+    def test_a_new_operation_in_a_transaction(self) -> None:
+        self.patch(cluster_version, "SINCE", SINCE | {operations.Touch: 99})
+        part = steps.Part((), (operations.Touch(b"key", 1000),), (0,))
+        for command in (
+            steps.Begin(0, 0, 0, 0, 0, 0, (1,), part),
+            steps.Prepare(0, 0, 1, part, True),
+            steps.Commit(0, 0, 0, 0, 0, part, 0),
+            joint.JointCommit(0, 0, 0, 0, 0, ((0, 0, steps.NO_PART), (1, 0, part))),
+        ):
+            self.assertEqual(cluster_version.needed_by(command), 99)
 
     def test_everything_has_a_version(self) -> None:
         kinds = {*get_args(commands.Logged), *get_args(operations.Operation)}
