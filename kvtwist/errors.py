@@ -130,6 +130,8 @@ class Unavailable(NotDone):
 
     code = "UNAVAILABLE"
     detail_names: ClassVar[tuple[str, ...]] = ("waiting_for",)
+    # The optional details here and in `KeyLocked` are a node's hints for the client's next attempt.
+    _optional_details = ("missing_votes",)
 
     def __init__(
         self,
@@ -137,10 +139,12 @@ class Unavailable(NotDone):
         *,
         waiting_for: tuple[str, ...] | list[str] = (),
         without_address: str = "",
+        missing_votes: Sequence[int] = (),
     ) -> None:
         super().__init__(message)
         self.waiting_for = tuple(waiting_for)
         self.without_address = without_address
+        self.missing_votes = tuple(missing_votes)
 
 
 class NotSent(Unavailable):
@@ -164,12 +168,19 @@ class KeyLocked(Unavailable):
 
     code = ""
     detail_names: ClassVar[tuple[str, ...]] = ("waiting_for", "home")
+    _optional_details = ("key_crc",)
 
     def __init__(
-        self, message: str = "", *, waiting_for: tuple[str, ...] | list[str] = (), home: int = 0
+        self,
+        message: str = "",
+        *,
+        waiting_for: tuple[str, ...] | list[str] = (),
+        home: int = 0,
+        key_crc: int = 0,
     ) -> None:
         super().__init__(message, waiting_for=waiting_for)
         self.home = home
+        self.key_crc = key_crc
 
 
 class Overloaded(NotDone):

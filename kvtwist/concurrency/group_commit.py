@@ -158,7 +158,8 @@ class GroupCommit(Generic[_Call]):
     """The pending writes of one client or proxy.
 
     :param carry_out: runs a batch of *batch_type*. The calls that it does not end wait again.
-    :param read: fails unless it can read all keys of a call by its deadline.
+    :param read: fails unless it can read all keys of a call by its deadline. Calls that name only
+        one key need none.
     :param keys_max: of a batch.
     """
 
@@ -166,7 +167,7 @@ class GroupCommit(Generic[_Call]):
         self,
         timer: Timer,
         carry_out: Callable[[Any], Coroutine[Any, Any, None]],
-        read: Callable[[_Call], Coroutine[Any, Any, object]],
+        read: Callable[[_Call], Coroutine[Any, Any, object]] | None,
         keys_max: int,
         batch_type: type[Batch[_Call]] = Batch,
     ) -> None:
@@ -198,6 +199,7 @@ class GroupCommit(Generic[_Call]):
 
     def probe(self, call: _Call) -> None:
         """Queue *call* as soon as all its keys can be read."""
+        assert self._read is not None
         Deferred.fromCoroutine(self._read(call)).addCallbacks(lambda _: self._join(call), call.end)
 
     def put_back(self, calls: Iterable[_Call]) -> None:

@@ -11,41 +11,31 @@ it, so the calls get the results that they would get one after the other.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
    one that does not join the calls that wait sends them first.
 5. **A call's own keys fail no other call.** A commit whose calls have different ones is a
-   `SingleAttempt`. If that is aborted, its calls and those that wait for it are probed: each queues
-   again when it can read all its keys. After `ABORTS_MAX` probes, calls share an ordinary commit,
-   and also its error.
-6. **An outage delays only the first commits.** A partition is *suspect* while a probe waits for it,
-   until one succeeds there. A new call with an own key in it is probed before it queues.
+   `SingleAttempt`. If that is aborted, the calls whose own keys are locked or down are sent alone,
+   and the others queue again. After `ABORTS_MAX` aborts with another cause, calls share an ordinary
+   commit, and also its error.
+6. **An outage delays only the first commits.** A call is sent alone if it has an own key in a
+   partition that is down (`kvtwist.kv.sending.outages`).
 
-Rule 4 does not hold for calls that are probed or sent again.
+Rule 4 does not hold for calls that are sent alone or sent again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import partial
 from itertools import islice
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
+from zlib import crc32
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.ring import tag
-from kvtwist.core.state.operations import Delete, Get, Increment, Operation, VersionCondition
+from kvtwist.core.state.operations import Get, Increment, Operation, VersionCondition
 from kvtwist.core.state.steps import size_bytes
-from kvtwist.core.text import quoted
-from kvtwist.errors import (
-    KvtwistError,
-    NotDone,
-    OutcomeUnknown,
-    Refused,
-    Unavailable,
-    VersionMismatch,
-)
-from kvtwist.kv.atomic_reads import AtomicRead
+from kvtwist.errors import KeyLocked, KvtwistError, NotDone, Unavailable
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.single_attempt import Aborted
@@ -80,8 +70,9 @@ class _Call(Call):
         "with the same keys used up its time. Send fewer at once, raise timeout_seconds, or check "
         "kvcli status for an outage"
     )
-    has_waited = may_be_locked = False
+    has_waited = is_split = has_met_lock = False
     aborts = 0
+    common_keys: frozenset[bytes]
     own_keys: frozenset[bytes]
     _request: Deferred[Any] | None = None
 
@@ -97,29 +88,18 @@ class _Call(Call):
         self.trace = trace
         self.share = max(len(operations) / OPERATIONS_MAX, size_bytes((), operations) / BYTES_MAX)
 
-    def wait_for(self, request: Deferred[Any]) -> Deferred[Any]:
-        """Return *request*, which serves only this call, and cancel it if the call ends first."""
-        self._request = request
-        return request.addBoth(self._forget_request)
-
     def _forget_request(self, result: object) -> object:
         self._request = None
         return result
 
-    def send_alone(self) -> Deferred[None]:
-        """Send the call as if it had never shared a commit."""
-        sending = self.send(self.home, self.operations, self.deadline, False)
-        return self.wait_for(sending).addBoth(self.end)
+    def send_alone(self, locked: Collection[bytes] = ()) -> None:
+        """Send the call as a transaction of its own.
 
-    async def wait_for_shared_locks(self) -> None:
-        """Wait until the own keys can be written, which a read does not show. Change nothing.
-
-        It sends a transaction that always fails: no key has a version after it was deleted.
+        If one of its keys is *locked*, that one coordinates, so the call waits without any lock.
         """
-        keys = sorted(self.own_keys)
-        failing = (*[Delete(key, 1) for key in keys], Delete(keys[0], 1))
-        with suppress(VersionMismatch, OutcomeUnknown):
-            await self.wait_for(self.send(keys[0], failing, self.deadline, False))
+        home = min(self.own_keys.intersection(locked), default=self.home)
+        self._request = self.send(home, self.operations, self.deadline, False)
+        self._request.addBoth(self._forget_request).addBoth(self.end)
 
     def end(self, result: object) -> None:
         if self._request is not None:
@@ -147,16 +127,13 @@ class _Batch(Batch[_Call]):
 class HotTransactions(GroupCommit[_Call]):
     """The transactions without conditions that one client has pending."""
 
-    def __init__(self, runner: RequestRunner, random: Callable[[], float]) -> None:
-        super().__init__(
-            runner.links.timeouts, self._attempt, self._read_keys, keys_max=1, batch_type=_Batch
-        )
+    def __init__(self, runner: RequestRunner) -> None:
+        super().__init__(runner.links.timeouts, self._attempt, None, keys_max=1, batch_type=_Batch)
         self.pause = runner.links.pause
         self._maps, self._fetch_map = runner.leaders.maps, runner.topology
         self._pending: dict[bytes, int] = {}  # the number of calls with each key
         self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
-        self._suspects: dict[int, _Call] = {}  # for each, the call that was probed last
-        self._reader = partial(AtomicRead, runner, random)
+        self._outages = runner.outages
 
     def commit(
         self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
@@ -174,7 +151,7 @@ class HotTransactions(GroupCommit[_Call]):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)
             call.keys, call.all_keys, call.own_keys = [queue], [queue.home], keys - queue.keys
-            trace.key = queue.home
+            call.common_keys, trace.key = queue.keys, queue.home
             self.send_waiting(keys, but=queue)
             self._queue_of |= dict.fromkeys(keys, queue)
             return self.run(call).addBoth(self._ended, keys)
@@ -183,10 +160,14 @@ class HotTransactions(GroupCommit[_Call]):
         return send(trace.key, operations, None, False).addBoth(self._ended, keys)
 
     def enter(self, call: _Call) -> None:
-        if self._suspects and self._suspects.keys() & self._partitions_of(call.own_keys):
-            self.probe(call)
+        if self._has_dead_key(call):
+            call.send_alone()
         else:
             super().enter(call)
+
+    def _has_dead_key(self, call: _Call) -> bool:
+        own = call.own_keys
+        return bool(own) and self._outages.find_down(own, beside=call.common_keys) is not None
 
     def _queue_for(self, call: _Call, hot: frozenset[bytes]) -> _Queue:
         """Choose the queue. A key that only some calls have, like a customer's, counts as own."""
@@ -259,14 +240,14 @@ class HotTransactions(GroupCommit[_Call]):
         calls, sender = batch.calls, batch.calls[0]
         operations = tuple([each for call in calls for each in call.operations])
         (home,) = sender.all_keys
-        try:
-            sending = batch.send(
-                lambda end: sender.send(home, operations, end, batch.is_single_attempt)
-            )
-            results = iter(await sending)
-        except Exception:
-            self._retry_or_fail(batch, Failure())
-            return
+
+        def commit(deadline: float) -> Deferred[Any]:
+            sending = sender.send(home, operations, deadline, batch.is_single_attempt)
+            if sender.is_split:  # one after the other, many parts would run out of time
+                self.release(batch)
+            return sending
+
+        results = iter(await batch.send(commit))
         _share_trace(calls)
         batch.end([tuple(islice(results, len(call.operations))) for call in calls])
 
@@ -281,54 +262,58 @@ class HotTransactions(GroupCommit[_Call]):
             return False
         return known.settings.durable and not known.engine
 
-    def _retry_or_fail(self, batch: _Batch, failure: Failure) -> None:
-        """Retry the calls of a failed commit, if only one of them may be the cause."""
-        calls, batch.calls = batch.calls, []
+    def _failed(self, batch: Batch[_Call], failure: Failure) -> None:
+        """Retry the calls of a failed commit, if only some of them may be the cause."""
+        sent = batch.calls
+        is_refused = len(sent) > 1 and failure.check(NotDone) and not failure.check(Unavailable)
+        if is_refused and _own_keys_differ(sent):
+            _share_trace(sent)
+            for each in sent:
+                each.is_split = each.has_waited = True
+            super()._failed(batch, failure)
+            return
+        calls, batch.calls = sent, []
         if failure.check(Unavailable):  # the next commits would only lose more time
-            calls = [*calls, *self.withdraw(self.queues.waiting(batch.keys))]
+            calls = [*sent, *self.withdraw(self.queues.waiting(batch.keys))]
             calls[0].trace.blame(calls[0].all_keys)
         _share_trace(calls)
-        if failure.check(Aborted):
-            text = str(failure.value)  # only a hint: the wire has no field for a locked key
-            may_be_locked = any(quoted(key) in text for each in calls for key in each.own_keys)
-            for each in _unfinished(calls):
-                each.aborts += 1
-                each.may_be_locked = may_be_locked
-                self.probe(each)
-        elif len(calls) > 1 and failure.check(NotDone) and not failure.check(Unavailable):
-            self._divide(calls)
-        else:
-            for each in calls:
+        if isinstance(failure.value, Aborted):
+            reason = failure.value.reason
+            if type(reason) is Unavailable and not reason.missing_votes and sent[0].aborts:
+                for each in calls:  # nodes up to 0.7.0 do not say which partition it is
+                    each.kind, each.is_split = frozenset(self._partitions_of(each.own_keys)), True
+            self._retry_aborted(batch, calls, self._find_locked(sent, reason))
+            return
+        for each in _unfinished(calls):
+            if is_refused:
+                each.send_alone()
+            else:
                 each.end(failure)
 
-    def _divide(self, calls: list[_Call]) -> None:
-        """Send the calls of a refused commit in halves, or alone if all have the same keys."""
-        half = len(calls) // 2
-        for part in (
-            [calls[:half], calls[half:]] if _own_keys_differ(calls) else [[e] for e in calls]
-        ):
-            if len(left := [*_unfinished(part)]) > 1:
-                self._start(left, ())
-            elif left:
-                left[0].send_alone()
+    def _retry_aborted(self, batch: Batch[_Call], calls: list[_Call], locked: set[bytes]) -> None:
+        """Queue *calls* again, but send those alone whose own keys are *locked* or down."""
+        alone, sharing = list[_Call](), list[_Call]()
+        for each in calls:
+            is_cause = each.own_keys & locked or self._has_dead_key(each)
+            (alone if is_cause else sharing).append(each)
+        for each in sharing:
+            each.aborts += not alone
+            each.has_met_lock |= bool(locked)
+        self.put_back(sharing)
+        self.release(batch)
+        for each in _unfinished(alone):
+            each.send_alone(locked)
 
-    async def _read_keys(self, call: _Call) -> None:
-        """Probe *call*: wait until all its keys can be read, or raise at its deadline."""
-        partitions = self._partitions_of(call.own_keys)
-        self._suspects |= dict.fromkeys(partitions, call)
-        keys = sorted({each.key for each in call.operations})
-        reading = self._reader(call.trace).observe(keys, call.timeout_seconds, call.deadline)
-        try:
-            await call.wait_for(Deferred.fromCoroutine(reading))
-            if call.may_be_locked and call.own_keys:
-                await call.wait_for_shared_locks()
-        except Refused:  # the transaction gives the right error, if there is one
-            await call.send_alone()
-        else:
-            for number in partitions:
-                self._suspects.pop(number, None)
-        finally:
-            self._suspects = {n: each for n, each in self._suspects.items() if each is not call}
+    def _find_locked(self, calls: list[_Call], error: KvtwistError | None) -> set[bytes]:
+        """Return the own keys that may be locked, after the commit of *calls* has had *error*."""
+        if not isinstance(error, KeyLocked):
+            return set()
+        own = {key for each in calls for key in each.own_keys}
+        if not error.key_crc:  # nodes up to 0.7.0 do not say which
+            return own
+        locked = {key for key in own if crc32(key) == error.key_crc}
+        # An error names only one key, and there is no time to find many in this way.
+        return own if locked and calls[0].has_met_lock else locked
 
 
 def _unfinished(calls: Sequence[_Call]) -> Iterator[_Call]:

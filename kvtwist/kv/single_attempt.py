@@ -12,7 +12,7 @@ from typing import Final
 
 from kvtwist.core.state.operations import VersionCondition
 from kvtwist.core.state.records import ABSENT, EXISTS
-from kvtwist.errors import ConditionsFailed, Unavailable
+from kvtwist.errors import ConditionsFailed, KvtwistError, Unavailable
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.wire.amp.codec import Values
@@ -22,7 +22,12 @@ ATTEMPT_PART: Final = 0.25
 
 
 class Aborted(Unavailable):
-    """The attempt has changed nothing, and never will. No caller gets this error."""
+    """The attempt has changed nothing, and never will. No caller gets this error.
+
+    :ivar reason: the error of the attempt.
+    """
+
+    reason: KvtwistError | None = None
 
 
 class SingleAttempt(Request):
@@ -36,16 +41,21 @@ class SingleAttempt(Request):
         if self.runner.seconds() >= self.end_seconds:
             return  # it ends with the usual error
         if not self.write_attempts.is_unknown:
-            raise Aborted(str(self.last_error))
+            raise self._aborted()
         self._original = self._original or self.arguments
         never = VersionCondition(self.key, ABSENT), VersionCondition(self.key, EXISTS)
         self.arguments = self._original | {"conditions": never, "operations": ()}
         self.work_seconds = 0.0
         super().begin_retries()
 
+    def _aborted(self) -> Aborted:
+        error = Aborted(str(self.last_error))
+        error.reason = self.last_error
+        return error
+
     def answered(self, answer: Values) -> None:
         self.arguments = self._original or self.arguments
         super().answered(answer)
 
     def end(self, error: BaseException) -> None:
-        super().end(Aborted(str(self.last_error)) if isinstance(error, ConditionsFailed) else error)
+        super().end(self._aborted() if isinstance(error, ConditionsFailed) else error)

@@ -47,7 +47,7 @@ class View:
         self.runner = RequestRunner(reactor, links, random, timeout_seconds)
         self.calls = NodeCalls(self.runner)
         self.pages = ScanPages(self.calls, self.runner.call_limit, self.runner.seconds)
-        self.hot_transactions = HotTransactions(self.runner, random)
+        self.hot_transactions = HotTransactions(self.runner)
         self.protected: dict[bytes, Callable[[str], None]] = {}
         self.caches: dict[type, Any] = {}
         close_when_dropped(self, reactor, links, self.runner)

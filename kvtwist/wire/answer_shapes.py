@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
+from zlib import crc32
 
 from twisted.protocols import amp
 
@@ -186,6 +187,7 @@ def error_of(answer: Answer) -> KvtwistError:
             return KeyLocked(
                 f"{quoted(key)} is locked by a transaction that partition {home} coordinates",
                 home=home,
+                key_crc=crc32(key),
             )
         case Crowded():
             return Overloaded("a partition has too many open transactions: try again later")

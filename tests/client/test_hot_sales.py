@@ -14,10 +14,8 @@ from kvtwist.errors import (
     NotANumber,
     TooLarge,
     Unavailable,
-    UnknownCommand,
 )
 from kvtwist.kv import transactions
-from kvtwist.kv.atomic_reads import AtomicRead
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.single_attempt import SingleAttempt
 from kvtwist.kv.transactions import Transaction
@@ -72,7 +70,6 @@ class SaleCase(DurableCase):
         self.result(self.client.delete_many([self.a, self.b]))
         hot = self.client._kv.hot_transactions
         self.assertEqual((hot._pending, hot._queue_of, hot.queues.waiting()), ({}, {}, []))
-        self.assertEqual(hot._suspects, {})
         return sums
 
     def assert_commits(self, *commits):
@@ -116,7 +113,7 @@ class SharingTests(SaleCase):
         for own, error in ((Increment("text"), NotANumber), (Put("k" * 9000, ""), TooLarge)):
             self.sent.clear()
             self.assert_sold([self.sell(own if n == 4 else None) for n in range(8)], {4: error})
-            self.assertEqual(self.sent, [3, 21, 9, 12, 6, 6, 3, 3])
+            self.assertEqual(self.sent, [3, 21, 12, 9, 6, 6, 3, 3])
 
     def test_the_others_keep_sharing_after_a_refusal(self):
         """Separately, most of them would run out of time."""
@@ -184,7 +181,7 @@ class SharingTests(SaleCase):
         self.leave_locked(*[Get(each.key) for each in own[8:]])
         self.assert_sold([*map(self.sell, own)], dict.fromkeys(range(8, 16), KeyLocked))
 
-    def test_the_probe_for_shared_locks_deletes_no_key(self):
+    def test_a_shared_lock_costs_no_other_call_its_key(self):
         key = "n"
         self.assertEqual(self.put(key, "7"), 1)
         self.leave_locked(Get(self.c))
@@ -332,7 +329,7 @@ class OutageTests(SaleCase):
         self.assertEqual([each.called for each in calls], [True] * 8)
         self.assert_sold(calls, {1: CancelledError})
 
-    def test_a_call_that_is_cancelled_during_its_probe_is_not_retried(self):
+    def test_a_call_that_is_cancelled_after_an_abort_is_not_retried(self):
         self.cluster.crash(3)
         calls = self.sell_with_dead(4, [2], seconds=60)
         self.cluster.run(3)
@@ -342,7 +339,7 @@ class OutageTests(SaleCase):
         self.restart(3)
         self.cluster.run(5)
         self.assert_sold(calls, {2: CancelledError})
-        self.assertEqual(self.sent, [3, 9, 3, 3])
+        self.assertEqual(self.sent, [3, 9, 6, 3])
 
     def test_a_lost_answer_beside_a_dead_partition(self):
         self.cluster.crash(3)
@@ -374,24 +371,38 @@ class OutageTests(SaleCase):
         self.assert_sold(calls)
         self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], self.resent_after_a_stall))
 
-    def test_a_partition_that_fails_after_its_probe(self):
-        async def observe(*arguments, before=AtomicRead.observe):
-            if len(self.sent) > 2:
-                await before(*arguments)
-
-        self.patch(AtomicRead, "observe", observe)
+    def test_calls_go_alone_at_once_when_the_outage_is_known(self):
+        self.get(self.c)
         self.cluster.crash(3)
         self.assert_sold(self.sell_with_dead(4, [2]), {2: Unavailable})
-        self.assertEqual(self.sent[:3], [3, 9, 9])
+        self.cluster.run(8)
+        calls = self.sell_with_dead(8, [3])
+        self.cluster.run(0.2)
+        self.assertEqual([at for at, each in enumerate(calls) if not each.called], [3])
+        self.assert_sold(calls, {3: Unavailable})
 
-    def test_a_call_whose_probe_is_refused_is_sent_alone(self):
-        async def refused(*_):
-            raise UnknownCommand("as on release 0.2.0")
+    def test_a_stalled_disk_fails_only_its_own_calls(self):
+        self.cluster.disks[3].quality = DiskQuality(sync_seconds=60)
+        self.assert_sold(self.sell_with_dead(8, [3]), {3: Unavailable})
 
-        self.patch(AtomicRead, "observe", refused)
-        self.cluster.crash(3)
-        self.assert_sold(self.sell_with_dead(4, [2]), {2: Unavailable})
-        self.assertEqual(self.sent, [3, 9, 3, 3, 3])
+
+class OldNodeTests(SaleCase):
+    """The errors of nodes up to 0.7.0 name neither the missing votes nor the locked key."""
+
+    copies = 1
+    sell_with_dead = OutageTests.sell_with_dead
+    test_a_dead_partition = OutageTests.test_a_suspect_partition_stays_out_until_it_is_back
+    test_a_stalled_disk = OutageTests.test_a_stalled_disk_fails_only_its_own_calls
+    test_slow_disks = SharingTests.test_slow_disks
+    leave_locked = SharingTests.leave_locked
+    test_a_locked_key = SharingTests.test_a_locked_own_key_fails_only_its_call
+    test_a_burst = SharingTests.test_a_burst_with_a_short_timeout_beside_a_locked_own_key
+    test_shared_locks = SharingTests.test_shared_locks_on_own_keys_fail_only_their_calls
+
+    def setUp(self):
+        super().setUp()
+        for error in (Unavailable, KeyLocked):
+            self.patch(error, "_optional_details", ())
 
 
 class Version3Tests(OutageTests):

@@ -2,7 +2,7 @@
 
 import re
 
-RENAMES = ()
+RENAMES = ((r"\bhot\._suspects\b", "self.client._kv.runner.blocked._pending"),)
 """Pairs of a regular expression and its replacement."""
 
 

@@ -13,17 +13,18 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.adaptive_limit import AdaptiveLimit
-from kvtwist.kv.sending.leaders import LeaderGuesses
+from kvtwist.kv.sending.links import Links
+from kvtwist.kv.sending.outages import Outages
 from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, BUSY_TEXT
 
 
 class CallLimit:
     """The running calls, and those that wait for their turn."""
 
-    def __init__(self, leaders: LeaderGuesses, random: Callable[[], float]) -> None:
-        self._leaders = leaders
-        self._links = leaders.links
-        self._timeouts = leaders.links.timeouts
+    def __init__(self, links: Links, outages: Outages, random: Callable[[], float]) -> None:
+        self._outages = outages
+        self._links = links
+        self._timeouts = links.timeouts
         self._random = random
         self._limit: AdaptiveLimit | None = None
         self._began: dict[object, float] = {}
@@ -72,8 +73,7 @@ class CallLimit:
 
     def leave_if_down(self, call: object, numbers: Iterable[int]) -> None:
         """Free the place of *call* if one of these partitions is down, so that others go on."""
-        partitions = (self._leaders.partitions[number] for number in numbers)
-        if self._limit is not None and any(map(self._leaders.lacks_quorum, partitions)):
+        if self._limit is not None and self._outages.lacks_quorum(numbers):
             self.leave(call, False)
 
     def expire(self, now: float) -> bool:

@@ -35,9 +35,10 @@ from kvtwist.kv.sending.retries import Pace
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
 from kvtwist.wire.request_kinds import BYTES_PER_WEIGHT
 
-WRITES, READS, STALE_READS, RENEWALS = range(4)
+WRITES, READS, STALE_READS, RENEWALS, BLOCKED = range(5)
 """These have separate windows: their latencies differ, and each can work while another does not.
-A renewal, which is a `Touch` of one version, must not wait behind the client's other writes."""
+A renewal, which is a `Touch` of one version, must not wait behind the client's other writes.
+`kvtwist.kv.sending.blocked_transactions` explains the last kind."""
 
 START_TOTAL = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
@@ -349,7 +350,7 @@ class Windows:
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
         self._disk_seconds_max = DISK_TIMEOUT_PART * timeout_seconds
         self.on_slow_answer: Callable[[], None] = lambda: None
-        self.by_kind: tuple[list[Window], ...] = [], [], [], []
+        self.by_kind: tuple[list[Window], ...] = [], [], [], [], []
         self._for_boxes: dict[Hashable, Window] = {}
         self._shed: deque[tuple[Window, Waiter]] = deque()
         self._shedding: Any = None

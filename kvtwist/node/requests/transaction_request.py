@@ -51,11 +51,20 @@ class TransactionRequest(DataRequest):
 
     :ivar age: its place in lock queues; 0 before its first attempt.
     :ivar conflicts: how often it was aborted, because another one had a key.
+    :ivar missing_votes: the partitions that its last attempt waits for, or has waited for in vain.
     :ivar stamps: for an entry in a shared log, the log time of each partition.
     :ivar on_abandon: aborts the attempt that is running.
     """
 
-    __slots__ = ("_coordinator", "age", "conflicts", "on_abandon", "parts", "stamps")
+    __slots__ = (
+        "_coordinator",
+        "age",
+        "conflicts",
+        "missing_votes",
+        "on_abandon",
+        "parts",
+        "stamps",
+    )
 
     def __init__(
         self,
@@ -68,6 +77,7 @@ class TransactionRequest(DataRequest):
         super().__init__(router, partition, Transaction, arguments)
         self.parts = parts
         self.stamps: dict[int, int] = {}
+        self.missing_votes: tuple[int, ...] = ()
         self.age = self.conflicts = 0
         self.on_abandon: Callable[[], None] | None = None
         self._coordinator = coordinator

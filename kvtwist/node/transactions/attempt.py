@@ -6,8 +6,10 @@ was done. `kvtwist.node.transactions.recovery` does all that follows.
 
 from __future__ import annotations
 
+from copy import copy
 from functools import partial
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
@@ -71,7 +73,7 @@ class Attempt:
     async def run(self) -> None:
         request, led, index = self._request, self._led, self._index
         led.running[index], led.busy[index] = self, self._missing
-        request.on_abandon = self.wound
+        request.on_abandon, request.missing_votes = self.wound, ()
         try:
             await self._wait_at_home()  # a key that is stuck there must not cost the others theirs
             await self._pass_gate()
@@ -121,6 +123,7 @@ class Attempt:
             f"too many transactions wait for {quoted(ticket.missing[-1])}, and nothing was done: "
             "send fewer at once, or give their hot keys one hash tag",
             home=self._home,
+            key_crc=crc32(ticket.missing[-1]),
         )
 
         def left_seconds() -> float:
@@ -146,6 +149,7 @@ class Attempt:
         self._note_missing()
         if self._router.seconds() - self._led.had_quorum_at > QUORUM_SECONDS:
             self._missing.add(self._home)
+            self._request.missing_votes += (self._home,)
             self._recovery.run(self._confirm_home())
         is_doubtful = self._participants.messenger.is_doubtful
         if len(self._others) > 1 and (doubtful := [*filter(is_doubtful, self._others)]):
@@ -165,13 +169,18 @@ class Attempt:
 
     async def _prepare_after(self, doubtful: list[int]) -> None:
         """Lock no healthy key while waiting for a partition that is down."""
-        asking = [self._participants.probe(number, self._deadline) for number in doubtful]
+        asking = [self._probe(number) for number in doubtful]
         try:
             await gatherResults(map(Deferred.fromCoroutine, asking), consumeErrors=True)
         except FirstError as first:
             first.subFailure.trap(KvtwistError)
             self._go_on(Unavailable(str(first.subFailure.value)))
         self._prepare_all()
+
+    async def _probe(self, number: int) -> None:
+        await self._participants.probe(number, self._deadline)
+        if self._waiting is not None and self._missing:
+            self._note_missing()
 
     def _prepare_all(self) -> None:
         for number in self._others:
@@ -206,14 +215,18 @@ class Attempt:
         self._missing.remove(number)
         if error is not None or is_final or not self._missing:
             self._missing.clear()
+            is_down = isinstance(error, Unavailable) and not isinstance(error, KeyLocked)
+            self._request.missing_votes = (number,) if is_down else ()
             self._go_on(error)
         else:
             self._note_missing()
 
     def _note_missing(self) -> None:
         """For the error at the deadline."""
-        doubtful = filter(self._participants.messenger.is_doubtful, self._missing)
-        number = min(doubtful, default=min(self._missing))
+        doubtful = {*filter(self._participants.messenger.is_doubtful, self._missing)}
+        missing = doubtful or self._missing  # the others are asked only after the doubtful ones
+        self._request.missing_votes = tuple(missing | (self._missing & {self._home}))
+        number = min(missing)
         self._request.last_error = f"partition {number} of the transaction has not voted"
 
     def _joined(self) -> WriteAnswer:
@@ -281,5 +294,8 @@ class Attempt:
             router.resume(request, error)
         else:
             request.last_error = str(error)
+            if isinstance(error, Unavailable):
+                error = copy(error)  # other requests may have got the same one
+                error.missing_votes = request.missing_votes
             await router.pause(0)
             request.lost(error)

@@ -16,6 +16,9 @@ from kvtwist.node.transactions.leaderships import Leadership
 async def begin(tools: Tools, led: Leadership, request: TransactionRequest) -> None:
     whose, home = request.whose(led.replica.log.generation), led.number
     others = tuple([number for number in request.parts if number != home])
+    if doubtful := [*filter(tools.participants.messenger.is_doubtful, others)]:
+        await _begin_after(tools, request, doubtful[0])
+        return
     fails_early = bool(request.arguments["fails_early"])
     request.is_sent = True
     try:
@@ -30,6 +33,20 @@ async def begin(tools: Tools, led: Leadership, request: TransactionRequest) -> N
     elif request.incoming is not None:  # otherwise nobody waits for it, and a tick aborts it
         request.is_sent = False
         await _Begun(tools, led, request, answer).run()
+
+
+async def _begin_after(tools: Tools, request: TransactionRequest, number: int) -> None:
+    """Wait for a partition that seems down, before `Begin` locks the keys at home."""
+    request.last_error = f"partition {number} of the transaction has not voted"
+    request.is_sent, request.missing_votes = False, (number,)
+    try:
+        await tools.participants.probe(number, request.deadline)
+    except KvtwistError as error:
+        await tools.router.pause(0)
+        request.lost(Unavailable(str(error), missing_votes=[number]))
+    else:
+        request.missing_votes = ()
+        tools.router.resume(request, None)
 
 
 class _Begun(Attempt):
