@@ -126,11 +126,11 @@ class Unavailable(NotDone):
 
     :ivar waiting_for: the names or addresses of the missing nodes.
     :ivar without_address: the rest of a message that begins with a node's address; else empty.
+    :ivar missing_votes: a node's hint for the client's retries. Programs should not rely on it.
     """
 
     code = "UNAVAILABLE"
     detail_names: ClassVar[tuple[str, ...]] = ("waiting_for",)
-    # The optional details here and in `KeyLocked` are a node's hints for the client's next attempt.
     _optional_details = ("missing_votes",)
 
     def __init__(
@@ -164,6 +164,7 @@ class KeyLocked(Unavailable):
     """A transaction held the key until the deadline. Its wire code is that of `Unavailable`.
 
     :ivar home: the partition that coordinates that transaction.
+    :ivar key_crc: a node's hint for the client's retries. Programs should not rely on it.
     """
 
     code = ""
