@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.cli.cluster.asking import probe
 from kvtwist.client import Client
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import KvtwistError, Refused, Unavailable, UnknownCommand
-from kvtwist.wire.commands import ReadPolicy, ReadTopology, Status
+from kvtwist.wire.commands import ReadPolicy, ReadTopology
 from kvtwist.wire.survey import ASK_SECONDS, brief
 
 
@@ -38,7 +39,7 @@ async def ask_members(
 
     :param skip_unknown: as for `Policy.decode`.
     """
-    for seconds in (ASK_SECONDS, None):
+    for seconds in (ASK_SECONDS, client._kv.timeout_seconds):
         asked = [
             Deferred.fromCoroutine(ask_member(client, each, seconds, skip_unknown))
             for each in members
@@ -50,20 +51,17 @@ async def ask_members(
 
 
 async def ask_member(
-    client: Client, member: Member, seconds: float | None, skip_unknown: bool = False
+    client: Client, member: Member, seconds: float, skip_unknown: bool = False
 ) -> Known | KvtwistError:
     try:
         try:
-            answer = await client.ask(member.address, ReadPolicy, {}, seconds)
+            answer = await probe(client, member, ReadPolicy, {}, seconds)
             policy = Policy.decode(answer["policy"], skip_unknown)
         except UnknownCommand:  # up to 0.3.0, a node enforces exactly the map that it has saved
-            answer = await client.ask(member.address, ReadTopology, {}, seconds)
+            answer = await probe(client, member, ReadTopology, {}, seconds)
             policy = Policy.of(decode(answer["topology"], answer["epoch"]))
-            answer["name"] = (await client.ask(member.address, Status, {}, seconds))["name"]
     except KvtwistError as error:
         return error
-    if answer["name"] != member.name:
-        return Unavailable("another node answers at its address")
     confirmed = frozenset(policy.revoked).difference(answer.get("unsaved", ()))
     return Known(answer["epoch"], policy, confirmed)
 

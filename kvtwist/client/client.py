@@ -764,17 +764,18 @@ class Client(Recipes, HasTypedViews):
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         node = address if isinstance(address, Address) else parse_address(address)
-        return Deferred.fromCoroutine(self._kv.ask(node, commands.Status, {}, ATTEMPT_SECONDS))
+        return Deferred.fromCoroutine(self._kv.probe(node, commands.Status, {}, ATTEMPT_SECONDS))
 
     def ask(
         self,
-        address: Address,
+        address: Address | Member,
         command: type[amp.Command],
         arguments: Values,
         timeout_seconds: Duration | None = None,
     ) -> Deferred[Values]:
         """Send `command` with `arguments` to the node at `address`, once, and return its answer.
 
+        :param address: or a member of `topology`. Then the command reaches no other node.
         :param timeout_seconds: the deadline. ``None`` means the client's.
         :raises OutcomeUnknown: only if the command writes.
         """

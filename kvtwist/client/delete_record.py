@@ -55,7 +55,7 @@ class DeleteRecord:
 
     async def _tell(self, member: Member, arguments: Values) -> bool:
         try:
-            await self._kv.ask(member.address, NotePrefixDelete, arguments, TELL_SECONDS)
+            await self._kv.probe(member, NotePrefixDelete, arguments, TELL_SECONDS)
         except KvtwistError:
             return False
         return True

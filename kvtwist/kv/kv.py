@@ -45,8 +45,8 @@ from kvtwist.api.operations import (
     checked_version,
 )
 from kvtwist.api.records import Item, Record
-from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.target import Target
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import KEEP_TTL
@@ -62,8 +62,9 @@ from kvtwist.kv.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.kv.sending.bulk_request import BulkRequest
 from kvtwist.kv.sending.cluster_clock import Bounds, ClockReader
 from kvtwist.kv.sending.links import Links
-from kvtwist.kv.sending.shared_addresses import without_aliases
+from kvtwist.kv.sending.retries import GRACE_SECONDS
 from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.transit import transit_seconds
 from kvtwist.kv.snapshots.copy import RangeCopy, snapshot
 from kvtwist.kv.snapshots.rounds import ChangeProbe, Rounds
 from kvtwist.kv.successor import Successor
@@ -340,12 +341,27 @@ class KV(View):
         return ChangeProbe(self._rounds(ranges, True))
 
     async def topology(self) -> PartitionMap:
-        return without_aliases(await self.runner.topology(self.timeout_seconds, is_fresh=True))
+        return await self.runner.topology(self.timeout_seconds, is_fresh=True)
 
     async def ask(
-        self, address: Address, command: type[amp.Command], arguments: Values, seconds: float
+        self, target: Target, command: type[amp.Command], arguments: Values, seconds: float
     ) -> Values:
-        return await self.calls.ask(address, command, arguments, seconds)
+        """Send *command* once. The connection and the answer share *seconds*."""
+        deadline = self.runner.seconds() + seconds
+        route = await self.calls.connect(target, seconds)
+        left_seconds = max(min(seconds, GRACE_SECONDS), deadline - self.runner.seconds())
+        return await self.calls.ask(route, command, arguments, left_seconds)
+
+    async def probe(
+        self, target: Target, command: type[amp.Command], arguments: Values, seconds: float
+    ) -> Values:
+        """Send *command* once to a node that may be frozen, and has *seconds* for its own work."""
+        return await self.ask(target, command, arguments, await self.prepare_probe(target, seconds))
+
+    async def prepare_probe(self, target: Target, seconds: float) -> float:
+        """Connect within the client's timeout. Returns *seconds* plus the transit time."""
+        route = await self.calls.connect(target, max(seconds, self.timeout_seconds))
+        return seconds + transit_seconds(route.link)
 
     async def ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values

@@ -114,7 +114,7 @@ class Parts:
         )
         if raft:
             raft.revocations.on_change = self._close_revoked
-        self.asker = Asker(reactor, self.cluster.me.address, self.peers, responders[Kind.NODE])
+        self.asker = Asker(reactor, self.cluster.me, self.peers, responders[Kind.NODE])
         self._story_log = StoryLog(
             reactor, self.events, self.peers, shared.seconds, assembly.reports.copying
         )

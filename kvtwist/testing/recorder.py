@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.address import Address
+from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.events import Event
 from kvtwist.core.status.feed import Feed
 from kvtwist.core.status.rates import RequestRates
@@ -145,13 +145,13 @@ class Recorder:
         self._feed.see(now, view)
 
     def _ask(
-        self, address: Address, command: type[amp.Command], arguments: Any, _: float
+        self, target: Target, command: type[amp.Command], arguments: Any, _: float
     ) -> Deferred[Any]:
         """Ask a node without the network. It answers at once."""
-        machine = next(each for each in self._machines if each.address == address)
+        machine = next(each for each in self._machines if each.address == address_of(target))
         if _state(machine) != "up":
             return fail(Unavailable(f"{machine.name} is {_state(machine)}"))
-        return machine.node._parts.asker.ask(address, command, arguments, 0.0)
+        return machine.node._parts.asker.ask(target, command, arguments, 0.0)
 
     def _present_unreached(self) -> list[str]:
         """The machines that the program does not reach."""

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.target import Target
 from kvtwist.core.events import Event
 from kvtwist.core.status.rates import RequestRates
 from kvtwist.core.status.view import ClusterView, view_of
@@ -36,7 +37,7 @@ class ClusterSource:
         self._known_states = known_states
         self._rates = RequestRates()
         self._reader: EventReader | None = None
-        self._followed: set[Address] = set()
+        self._followed: set[Target] = set()
 
     def look(self) -> Deferred[ClusterView]:
         """Ask all nodes how they are."""
@@ -46,7 +47,7 @@ class ClusterSource:
         survey = Survey(self._ask, with_syncs=True)
         await survey.ask_everything(self._addresses())
         if survey.partition_map is not None:
-            self._follow_at(member.address for member in survey.partition_map.members)
+            self._follow_all(survey.partition_map.members)
         rates = self._rates.update(self._reactor.seconds(), survey.by_name())
         return view_of(survey, self._known_states(), rates=rates)
 
@@ -56,12 +57,11 @@ class ClusterSource:
         """
         self._reader = EventReader(self._reactor, self._ask, on_event)
         self._followed = set()
-        self._follow_at(self._addresses())
+        self._follow_all(self._addresses())
         return self._reader.stop
 
-    def _follow_at(self, addresses: Iterable[Address]) -> None:
-        """Get the events of nodes at these addresses, too: a member may have moved."""
-        new = [address for address in addresses if address not in self._followed]
-        if self._reader is not None and new:
-            self._followed.update(new)
-            self._reader.start(new)
+    def _follow_all(self, targets: Sequence[Target]) -> None:
+        """Get the events of these nodes, too: a member may have joined or moved."""
+        if self._reader is not None and not self._followed.issuperset(targets):
+            self._followed = {*targets}
+            self._reader.start(targets)

@@ -1,7 +1,7 @@
 """Follows the events of all nodes of a cluster::
 
     reader = EventReader(reactor, client.ask, on_event)
-    await reader.start(member.address for member in topology.members)
+    await reader.start(topology.members)
 
 Now *on_event* was called with all events that the nodes still know. Later it is called with each
 new one, until `EventReader.stop`.
@@ -19,6 +19,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.target import Target, address_of
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.events import Event
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.codecs.event_codec import read_events
@@ -37,15 +39,19 @@ HOLD_SECONDS: Final = 0.1
 ROUNDING_SECONDS: Final = 0.001
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Node:
     """How far the events of a node are read.
 
+    :ivar name: empty until a node that is known only by its address has answered.
     :ivar started_ms: when it started, by its own clock. It tells a restart.
     :ivar last: the number of the last event.
     :ivar last_seconds: the time of this event. Later events of the node never get an earlier one.
     """
 
+    target: Target
+    name: str = ""
+    trouble: str = ""
     started_ms: int = 0
     last: int = 0
     last_seconds: float = 0.0
@@ -56,31 +62,37 @@ class EventReader:
 
     The times are those of the reactor's clock, whatever the clocks of the nodes say. The events of
     a node that was cut off come late, with their true times.
-
-    :ivar troubles: why a node does not answer, in a few words.
     """
 
     def __init__(self, reactor: Any, ask: Ask, on_event: Callable[[Event], None]) -> None:
         self._reactor = reactor
         self._ask = ask
         self._on_event = on_event
-        self._following: dict[Address, Deferred[None]] = {}
-        self._behind: set[Address] = set()
+        self._following: dict[_Node, Deferred[None]] = {}
+        self._behind: set[_Node] = set()
         self._waiting: list[Deferred[None]] = []
         self._held: list[Event] = []
         self._delivering: Any = None
-        self.troubles: dict[Address, str] = {}
 
-    def start(self, addresses: Iterable[Address]) -> Deferred[None]:
-        """Follow the nodes at *addresses*, too.
+    @property
+    def troubles(self) -> dict[Target, str]:
+        """Why a node does not answer, in a few words."""
+        return {each.target: each.trouble for each in self._following if each.trouble}
+
+    def start(self, targets: Iterable[Target]) -> Deferred[None]:
+        """Follow *targets*, too. A member that is followed already goes on at its new address.
 
         Fires when *on_event* has got all earlier events of the nodes that answer.
         """
-        for address in addresses:
-            if address not in self._following:
-                self._behind.add(address)
-                following = Deferred.fromCoroutine(self._follow(address))
-                self._following[address] = following.addErrback(_ignore_cancelled)
+        for target in targets:
+            name = target.name if isinstance(target, Member) else ""
+            if node := self._find(name, address_of(target)):
+                if name:
+                    node.target, node.name = target, name
+                continue
+            self._behind.add(node := _Node(target, name))
+            following = Deferred.fromCoroutine(self._follow(node))
+            self._following[node] = following.addErrback(_ignore_cancelled)
         waiting: Deferred[None] = Deferred()
         self._waiting.append(waiting)
         self._deliver_soon()
@@ -97,25 +109,38 @@ class EventReader:
             self._delivering.cancel()
             self._delivering = None
 
-    async def _follow(self, address: Address) -> None:
-        node = _Node()
+    def _find(self, name: str, address: Address) -> _Node | None:
+        """The node with this *name*. The address counts only where a name is unknown."""
+        named = (each for each in self._following if name and each.name == name)
+        there = (each for each in self._following if address_of(each.target) == address)
+        return next(named, None) or next((each for each in there if not (name and each.name)), None)
+
+    def _check_name(self, node: _Node, name: str) -> None:
+        """:raises ValueError: when the events of *name* are not for *node* to read."""
+        members = {each.name for each in self._following if isinstance(each.target, Member)}
+        if name != node.name if isinstance(node.target, Member) else name in members:
+            raise ValueError(f"{name} is there now")
+        node.name = name
+
+    async def _follow(self, node: _Node) -> None:
         while True:
             try:
-                has_all = await self._read(address, node)
+                has_all = await self._read(node)
             except (KvtwistError, ValueError) as error:
-                self.troubles[address] = str(error)
-                self._caught_up(address)
+                node.trouble = str(error)
+                self._caught_up(node)
                 await deferLater(self._reactor, RETRY_SECONDS, lambda: None)
             else:
-                self.troubles.pop(address, None)
+                node.trouble = ""
                 if has_all:
-                    self._caught_up(address)
+                    self._caught_up(node)
 
-    async def _read(self, address: Address, node: _Node) -> bool:
+    async def _read(self, node: _Node) -> bool:
         """Ask for the next events of a node. Returns whether these are all until now."""
-        wait_seconds = FIRST_WAIT_SECONDS if address in self._behind else WAIT_SECONDS
+        wait_seconds = FIRST_WAIT_SECONDS if node in self._behind else WAIT_SECONDS
         arguments = {"after": node.last, "timeout_ms": int(wait_seconds * 1000)}
-        answer = await self._ask(address, ReadEvents, arguments, wait_seconds + ANSWER_SECONDS)
+        answer = await self._ask(node.target, ReadEvents, arguments, wait_seconds + ANSWER_SECONDS)
+        self._check_name(node, answer["name"])
         started_ms: int = answer["started_ms"]
         latest: int = answer["latest"]
         if node.last and (started_ms != node.started_ms or latest < node.last):
@@ -132,9 +157,9 @@ class EventReader:
         self._deliver_soon()
         return node.last == latest
 
-    def _caught_up(self, address: Address) -> None:
-        if address in self._behind:
-            self._behind.discard(address)
+    def _caught_up(self, node: _Node) -> None:
+        if node in self._behind:
+            self._behind.discard(node)
             self._deliver_soon()
 
     def _deliver_soon(self) -> None:

@@ -1,7 +1,8 @@
 """Asks all nodes of a cluster for their status, at the same time.
 
 A node that does not answer within `ASK_SECONDS` is silent, and the reason is recorded. There are no
-retries, so ``kvcli status`` is equally fast when the cluster is down.
+retries, so ``kvcli status`` is equally fast when the cluster is down. ``kvcli`` adds the time for
+connections and for the network (`kvtwist.cli.cluster.asking.probe`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import majority
 from kvtwist.core.cluster.meta import decode_known
+from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller.members import FIXED_IN_MEMORY
 from kvtwist.core.status.clocks import skews
@@ -31,8 +33,8 @@ from kvtwist.wire.values import read_topology
 
 ASK_SECONDS: Final = 1.0
 
-Ask: TypeAlias = Callable[[Address, type[amp.Command], Values, float], Deferred[Values]]
-"""Sends a command to the node at an address: `kvtwist.client.Client.ask`, or
+Ask: TypeAlias = Callable[[Target, type[amp.Command], Values, float], Deferred[Values]]
+"""Sends a command to one node: `kvtwist.client.Client.ask`, or
 `kvtwist.node.monitoring.asker.Asker.ask`. The last argument is the timeout in seconds."""
 
 
@@ -67,13 +69,13 @@ class Survey(ClusterStatus):
         """
         await self.ask_nodes(addresses)
         troubles = []
-        for address in self._latest_first():
+        for target in self._latest_first():
             try:
-                ask = self._ask(address, commands.DescribeTopology, {}, ASK_SECONDS)
+                ask = self._ask(target, commands.DescribeTopology, {}, ASK_SECONDS)
                 self.partition_map = read_topology(await ask)
                 return
             except KvtwistError as error:
-                troubles.append(f"{address} ({brief(error)})")
+                troubles.append(f"{address_of(target)} ({brief(error)})")
         if troubles:
             raise Unavailable(f"no node sends the topology: {', '.join(troubles)}")
 
@@ -86,17 +88,30 @@ class Survey(ClusterStatus):
         members = list(members)
         answers = self.by_name()
         await self.ask_nodes(
-            member.address
-            for member in members
-            if member.name not in answers and member.address not in self.answers
+            each for each in members if each.name not in answers and not self._has_failed(each)
         )
-        where = {answer["name"]: address for address, answer in self._of_cluster().items()}
+        where = self._targets()
         asked = [
             Deferred.fromCoroutine(self._describe(member.name, where[member.name], first, count))
             for member in members
             if member.name in where
         ]
         await all_of(asked)
+
+    def _has_failed(self, member: Member) -> bool:
+        """Whether *member* or its address was asked in vain. A frozen node costs only one wait."""
+        return any(isinstance(self.answers.get(each), str) for each in (member, member.address))
+
+    def _targets(self) -> dict[str, Target]:
+        """How to ask each node of the cluster that has answered, by name."""
+        return {each["name"]: self._again(at) for at, each in self._of_cluster().items()}
+
+    def _again(self, asked: Target) -> Target:
+        """The member that has answered for *asked*: its address may mean another member by now."""
+        known, answer = self.partition_map, self.answers[asked]
+        assert known is not None
+        assert isinstance(answer, dict)
+        return asked if known.engine else known.member(answer["name"]) or asked
 
     async def ask_map(self) -> Topology:
         """Ask the member with the latest map for it.
@@ -109,63 +124,64 @@ class Survey(ClusterStatus):
         if not self.partition_map.settings.durable:
             raise Refused(FIXED_IN_MEMORY)
         troubles = []
-        for address in self._latest_first():
+        for target in map(self._again, self._latest_first()):
             try:
-                answer = await self._ask(address, commands.ReadTopology, {}, ASK_SECONDS)
+                answer = await self._ask(target, commands.ReadTopology, {}, ASK_SECONDS)
                 return decode_known(answer["topology"], answer["epoch"])
             except Forbidden:
                 raise
             except KvtwistError as error:
-                troubles.append(f"{address} ({brief(error)})")
+                troubles.append(f"{address_of(target)} ({brief(error)})")
         raise Unavailable(f"no member sends its map: {', '.join(troubles)}")
 
-    def _latest_first(self) -> list[Address]:
+    def _latest_first(self) -> list[Target]:
         """Return the nodes of the majority's cluster, or else of the first one. Those with the
         latest topology come first, and those that may be clones last."""
         votes, answers = self.votes(), self.answered()
         wanted = self.partition_map.cluster_id if self.partition_map else majority(votes)
-        founded = [
-            each.address for each in votes if each.cluster_id == (wanted or votes[0].cluster_id)
-        ]
+        if not votes:
+            return []
+        wanted = wanted or votes[0].cluster_id
+        founded = [at for at, each in answers.items() if each["cluster_id"] == wanted]
         twice, refused = duplicates(answers.values()), refusers(answers.values())
 
-        def rank(address: Address) -> tuple[int, bool, int]:
-            each = answers[address]
+        def rank(target: Target) -> tuple[int, bool, int]:
+            each = answers[target]
             refusals = len(refused.get((each["name"], each["address"]), ()))
             return refusals, each["name"] in twice, -each["epoch"]
 
         return sorted(founded, key=rank)
 
-    async def ask_nodes(self, addresses: Iterable[Address]) -> None:
-        """Ask the nodes at *addresses* for their status, and for nothing else."""
-        addresses = list(addresses)
+    async def ask_nodes(self, targets: Iterable[Target]) -> None:
+        """Ask *targets* for their status, and for nothing else."""
+        targets = list(targets)
         answers = [
-            self._ask(address, commands.Status, self._wanted, ASK_SECONDS).addErrback(_why)
-            for address in addresses
+            self._ask(target, commands.Status, self._wanted, ASK_SECONDS).addErrback(_why)
+            for target in targets
         ]
         received = await all_of(answers)
-        self.answers.update(zip(addresses, received, strict=True))
+        self.answers.update(zip(targets, received, strict=True))
 
     async def _read_clocks(self) -> dict[str, float]:
         """The Unix time of each node that tells it, by name. Those of release 0.3.0 do not."""
         asked = {
-            each["name"]: Deferred.fromCoroutine(self._read_clock(each["name"], address))
-            for address, each in self._of_cluster().items()
-            if each["name"] not in self.undescribed
+            name: Deferred.fromCoroutine(self._read_clock(name, target))
+            for name, target in self._targets().items()
+            if name not in self.undescribed
         }
         answers = zip(asked, await all_of(asked.values()), strict=True)
         return {name: each for name, each in answers if each is not None}
 
-    async def _read_clock(self, name: str, address: Address) -> float | None:
+    async def _read_clock(self, name: str, target: Target) -> float | None:
         try:
-            answer = await self._ask(address, commands.ReadClock, {}, ASK_SECONDS)
+            answer = await self._ask(target, commands.ReadClock, {}, ASK_SECONDS)
         except KvtwistError as error:
             if not isinstance(error, UnknownCommand):
                 self.unread_clocks[name] = brief(error)
             return None
         return float(answer["wall_ms"] / 1000)
 
-    async def _describe(self, name: str, address: Address, first: int, count: int | None) -> None:
+    async def _describe(self, name: str, target: Target, first: int, count: int | None) -> None:
         """Ask one node for its replicas. If *count* is ``None``, continue until there are no
         more."""
         assert self.partition_map is not None
@@ -174,7 +190,7 @@ class Survey(ClusterStatus):
             while True:
                 most = commands.DESCRIPTIONS_MAX if count is None else count - len(received)
                 wanted = {"first": first, "count": most}
-                ask = self._ask(address, commands.DescribeReplicas, wanted, ASK_SECONDS)
+                ask = self._ask(target, commands.DescribeReplicas, wanted, ASK_SECONDS)
                 answer = await ask
                 received += read_replicas(answer["statuses"])
                 following = answer["following"]

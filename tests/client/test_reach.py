@@ -245,7 +245,7 @@ class LostMembersTests(ReachCase):
             route.direct.disconnect("for a test")
         self.cluster.run(0.5)
         for route in links.all():
-            route.detour.reset()
+            route.detour.stop()
         closing = links.all()[0].when_changed(1.0).addCallback(lambda _: client.close())
         links._choose(links.all())
         self.result(closing)
@@ -270,7 +270,7 @@ class LostMembersTests(ReachCase):
         other = next(each for each in known.members if each.name != leader)
         client._kv.runner.set_leader(b"", other.name, False)
         asked, ask = [], client._kv.calls.ask
-        client._kv.calls.ask = lambda address, *rest: asked.append(address) or ask(address, *rest)
+        client._kv.calls.ask = lambda route, *rest: asked.append(route.address) or ask(route, *rest)
         client._kv.runner.leaders.maps.fetch = client._kv.links.pause = None
         self.assertEqual([self.scanned(client), self.scanned(client)], [KEYS, KEYS])
         self.assertEqual(asked, [other.address, *[known.member(leader).address] * 2])

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, fail
 
 from kvtwist.cli.cluster.status import _disk, _missing
 from kvtwist.core.cluster.groups import META
+from kvtwist.core.cluster.target import address_of
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import StoreFailed, Unavailable, UnknownCommand
 from kvtwist.storage import layout
@@ -25,10 +26,13 @@ class UncheckedTests(DurableCase):
     capacity_bytes = 1 << 30
 
     def survey(self, clock_error=None):
-        def ask(address, command, *more):
-            if clock_error and (address, command) == (self.cluster.addresses[0], ReadClock):
+        def ask(target, command, *more):
+            if clock_error and (address_of(target), command) == (
+                self.cluster.addresses[0],
+                ReadClock,
+            ):
                 return fail(clock_error)
-            return self.client.ask(address, command, *more)
+            return self.client.ask(target, command, *more)
 
         self.cluster.run(2)
         survey = Survey(ask)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
@@ -53,9 +54,12 @@ async def revoke(
             f"({brief(error)}): check with kvcli cert revoked"
         )
     excluded = _excluded(issued, serials).intersection(each.name for each in members)
+    sharing = Counter(each.address for each in members)
     members = [each for each in members if each.name not in excluded]
     waits = (
-        _confirmation(reactor, client, each, serials, wait_seconds, is_interrupted)
+        _confirmation(
+            reactor, client, each, sharing[each.address] == 1, serials, wait_seconds, is_interrupted
+        )
         for each in members
     )
     doubts = await all_of(map(Deferred.fromCoroutine, waits))
@@ -123,6 +127,7 @@ async def _confirmation(
     reactor: Any,
     client: Client,
     member: Member,
+    has_own_address: bool,
     serials: Collection[str],
     wait_seconds: float,
     is_interrupted: Callable[[], bool],
@@ -131,7 +136,10 @@ async def _confirmation(
     deadline = reactor.seconds() + wait_seconds
     while True:
         seconds = max(ASK_SECONDS, deadline - reactor.seconds())
-        doubt = _doubt(await ask_member(client, member, seconds, skip_unknown=True), serials)
+        answer = await ask_member(client, member, seconds, skip_unknown=True)
+        if _is_refusal(answer, serials) and not has_own_address:  # a refusal names no node
+            return "it shares its address with another member, which may be the one that refuses"
+        doubt = _doubt(answer, serials)
         if doubt and is_interrupted():
             return "the wait was interrupted"
         if not doubt or reactor.seconds() >= deadline:
@@ -139,10 +147,15 @@ async def _confirmation(
         await deferLater(reactor, PAUSE_SECONDS)
 
 
+def _is_refusal(answer: Known | KvtwistError, serials: Collection[str]) -> bool:
+    """An admin who revokes the certificate in use gets no other confirmation than a refusal."""
+    text = str(answer) if isinstance(answer, KvtwistError) else ""
+    return any(was_revoked(each) in text for each in serials)
+
+
 def _doubt(answer: Known | KvtwistError, serials: Collection[str]) -> str:
     if isinstance(answer, KvtwistError):
-        # An admin who revokes the certificate in use gets no other confirmation than a refusal.
-        return "" if any(was_revoked(each) in str(answer) for each in serials) else brief(answer)
+        return "" if _is_refusal(answer, serials) else brief(answer)
     if answer.confirmed.issuperset(serials):
         return ""
     has_heard = {*serials} <= {*answer.policy.revoked}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
@@ -11,46 +10,48 @@ from twisted.protocols import amp
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import disagreement, majority
+from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import NoAnswer, Unavailable
 from kvtwist.kv.sending.cluster_choice import ambiguous
 from kvtwist.kv.sending.route import Mute
-from kvtwist.names import Unresolved
-from kvtwist.wire.commands import Ping
 from kvtwist.wire.connection.connection import Arguments
 from kvtwist.wire.survey import Survey
+
+
+def probe(
+    client: Client, target: Target, command: type[amp.Command], arguments: Arguments, seconds: float
+) -> Deferred[Arguments]:
+    """Ask a node that may be frozen. It has *seconds* for its own work. The way to it has the
+    client's timeout, so that a slow network does not look like an outage."""
+    ready = Deferred.fromCoroutine(client._kv.prepare_probe(target, seconds))
+    return ready.addCallback(lambda timeout: client.ask(target, command, arguments, timeout))
 
 
 class _OutsideSurvey(Survey):
     """A survey by a client, which may reach fewer members than they reach of each other."""
 
     def __init__(self, client: Client, allows_tie: bool = False) -> None:
-        super().__init__(lambda *request: Deferred.fromCoroutine(self._ask_patiently(*request)))
+        super().__init__(lambda *request: Deferred.fromCoroutine(self._probe(*request)))
         self._client = client
         self._allows_tie = allows_tie
         self._mute: set[Address] = set()
 
-    async def _ask_patiently(
-        self, address: Address, command: type[amp.Command], arguments: Arguments, seconds: float
+    async def _probe(
+        self, target: Target, command: type[amp.Command], arguments: Arguments, seconds: float
     ) -> Arguments:
-        """A node has a second for its answer. The lookup of its name and a tunnel have the client's
-        whole timeout, so that a slow way to it does not look like an outage."""
         try:
-            with suppress(Unresolved):
-                return await self._client.ask(address, command, arguments, seconds)
-            await self._client.ask(address, Ping, {})
-            return await self._client.ask(address, command, arguments, seconds)
+            return await probe(self._client, target, command, arguments, seconds)
         except Unavailable as error:
             if isinstance(error, Mute) or isinstance(error.__cause__, NoAnswer):
-                self._mute.add(address)
+                self._mute.add(address_of(target))
             raise
 
-    async def ask_nodes(self, addresses: Iterable[Address]) -> None:
-        await super().ask_nodes(addresses)
+    async def ask_nodes(self, targets: Iterable[Target]) -> None:
+        await super().ask_nodes(targets)
+        failed = {address_of(at) for at, each in self.answers.items() if isinstance(each, str)}
         votes = self._client._kv.links.other_clusters()
-        self.foreign = {
-            each.address: each for each in votes if isinstance(self.answers.get(each.address), str)
-        }
+        self.foreign = {each.address: each for each in votes if each.address in failed}
 
     def _not_reached(self) -> set[str]:
         """The members that run, by what the others say, and whose ports this client misses."""
@@ -77,20 +78,16 @@ class _OutsideSurvey(Survey):
             raise Unavailable(ambiguous(disagreement(self.votes())))
         heard, members = self._not_reached(), self.partition_map.members
         names = {each.name for each in members}
-        again = [
-            each.address
-            for each in members
-            if (answer := self.answers.get(each.address)) is not None
-            and (
-                each.name in heard
-                or (isinstance(answer, dict) and answer["name"] in names - {each.name})
-            )
-        ]
-        displaced = [self.answers[each] for each in again]
-        moved = {each["name"] for each in displaced if isinstance(each, dict)}
-        await self.ask_nodes(
-            each.address for each in members if each.address in again or each.name in moved
-        )
+        again: set[str] = set()
+        for member in members:
+            answer = self.answers.get(member.address)
+            if isinstance(answer, dict) and answer["name"] in names - {member.name}:
+                again |= {member.name, answer["name"]}
+            elif answer is not None and member.name in heard:
+                again.add(member.name)
+        asked = {each.address: each for each in members if each.name in again}
+        self.answers = {asked.get(address_of(at), at): each for at, each in self.answers.items()}
+        await self.ask_nodes(each for each in members if each.name in again)
 
 
 def survey_of(client: Client, allows_tie: bool = False) -> Survey:

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.cluster.asking import probe, survey_of
 from kvtwist.cli.cluster.ring import no_cluster
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer
 from kvtwist.client import Client
-from kvtwist.core.address import Address, parse_addresses
+from kvtwist.core.address import parse_addresses
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.target import Target
 from kvtwist.core.story import StoryItem, StoryLines
 from kvtwist.wire.event_reader import EventReader
 
@@ -37,9 +39,9 @@ async def events(
         raise no_cluster(survey)
     partition_map = survey.partition_map
     story = StoryLines((member.name for member in partition_map.members), with_keys=True)
-    reader = EventReader(reactor, client.ask, story.add)
+    reader = EventReader(reactor, partial(probe, client), story.add)
     try:
-        await reader.start(member.address for member in partition_map.members)
+        await reader.start(partition_map.members)
         _report_missing(printer, partition_map, reader.troubles)
         is_end = True
         while True:
@@ -55,11 +57,11 @@ async def events(
 
 
 def _report_missing(
-    printer: Printer, partition_map: PartitionMap, troubles: dict[Address, str]
+    printer: Printer, partition_map: PartitionMap, troubles: dict[Target, str]
 ) -> None:
     for member in partition_map.members:
-        if member.address in troubles:
-            printer.error(f"the events of {member.name} are missing: {troubles[member.address]}")
+        if member in troubles:
+            printer.error(f"the events of {member.name} are missing: {troubles[member]}")
 
 
 def _print(

@@ -11,8 +11,9 @@ from kvtwist.cli.cluster.waiting import Wait
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
-from kvtwist.core.address import Address, parse_addresses
+from kvtwist.core.address import parse_addresses
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import ACTIVE, JOINING
 from kvtwist.core.controller.rows import useful_voters
 from kvtwist.core.status.health import (
@@ -22,7 +23,7 @@ from kvtwist.core.status.health import (
     by_replica_problem,
     by_trouble,
 )
-from kvtwist.core.status.links import unreached
+from kvtwist.core.status.links import unconnected
 from kvtwist.core.status.low_disks import low_disks
 from kvtwist.core.status.status import IS_OPEN, ClusterStatus, lag_by_member, status_object
 from kvtwist.core.status.summary import not_founded
@@ -176,9 +177,9 @@ def _member_lines(
         )
         for member in partition_map.members
     ]
-    lost = {address for each in answers.values() for address in unreached(each)}
+    lost = {name for _, name in unconnected(partition_map.members, answers)}
     for at, member in enumerate(partition_map.members):
-        if member.name in answers and str(member.address) in lost:
+        if member.name in answers and member.name in lost:
             rows[at] = (*rows[at][:-1], f"{rows[at][-1]}; others cannot reach it at this address")
     head = ("MEMBER", "ADDRESS", "LIVENESS", "OWNS", "LEADS", "REPLICAS", "LAG", "KEYS", "DISK")
     return _fitted((*head, "UP", "ANSWERS"), rows, columns_max)
@@ -240,11 +241,12 @@ def _or_dash(number: int | None) -> str:
 
 
 def _strangers(
-    partition_map: PartitionMap, answers: Mapping[Address, Values | str]
+    partition_map: PartitionMap, answers: Mapping[Target, Values | str]
 ) -> Iterator[str]:
     """Report addresses that were asked but belong to no member."""
     known = {member.address for member in partition_map.members}
-    for address, answer in answers.items():
+    for target, answer in answers.items():
+        address = address_of(target)
         if isinstance(answer, str):
             if address not in known:
                 yield f"{address}: {answer}"
@@ -261,7 +263,7 @@ def _other_peers(survey: ClusterStatus) -> Iterator[str]:
     """Report addresses in ``--peers`` where no member is. A member may answer there and advertise
     another address: then ``--peers`` is not what is wrong."""
     members = survey.by_name().values()
-    answered = {str(address) for address, answer in survey.answers.items() if answer in members}
+    answered = {str(address_of(at)) for at, answer in survey.answers.items() if answer in members}
     listed_by: dict[str, list[str]] = {}
     for name, answer in survey.by_name().items():
         for address in {*answer["unknown_peers"]} - answered:

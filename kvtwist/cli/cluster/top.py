@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.cluster.asking import probe, survey_of
 from kvtwist.cli.cluster.ring import no_cluster
 from kvtwist.cli.cluster.top_output import View, show
 from kvtwist.cli.exit_codes import EXIT_OK
@@ -17,6 +17,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.client import Client
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address, parse_addresses
+from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.status.load import Load, Name
 from kvtwist.errors import Forbidden, KvtwistError, Unavailable, UnknownCommand
 from kvtwist.wire.codecs.load_codec import Caller, Sample, read_sample
@@ -34,7 +35,7 @@ async def top(client: Client, printer: Printer, peers: str, view: View, reactor:
 
     :raises Unavailable: when no node sends the first one.
     """
-    nodes, is_first = await _nodes(client, peers), True
+    nodes, is_first = await _nodes(client, parse_addresses(peers)), True
     while True:
         began_seconds = reactor.seconds()
         asked = [Deferred.fromCoroutine(_sample(client, each, view)) for each in nodes.values()]
@@ -52,23 +53,23 @@ async def top(client: Client, printer: Printer, peers: str, view: View, reactor:
         await deferLater(reactor, max(0.0, left_seconds), lambda: None)  # if all failed at once
         try:
             if samples:
-                nodes |= await _nodes(client, ",".join(str(nodes[name]) for name in samples))
+                nodes |= await _nodes(client, [address_of(nodes[name]) for name in samples])
         except Unavailable:
             continue  # the next sample names the nodes that are missing
 
 
-async def _nodes(client: Client, peers: str) -> dict[str, Address]:
-    """The members by name. Gateways know nothing of each other, so each of *peers* is asked."""
-    survey, addresses = survey_of(client), parse_addresses(peers)
+async def _nodes(client: Client, addresses: Sequence[Address]) -> dict[str, Target]:
+    """The members by name. Gateways know nothing of each other, so each address is asked."""
+    survey = survey_of(client)
     await survey.ask_status(addresses)
     if survey.partition_map is None:
         raise no_cluster(survey)
     if survey.partition_map.engine:
         return {str(each): each for each in addresses}
-    return {each.name: each.address for each in survey.partition_map.members}
+    return {each.name: each for each in survey.partition_map.members}
 
 
-async def _sample(client: Client, address: Address, view: View) -> Sample | str:
+async def _sample(client: Client, target: Target, view: View) -> Sample | str:
     """The sample of a node, or why there is none.
 
     :raises Forbidden: when the certificate is not an admin's.
@@ -80,7 +81,7 @@ async def _sample(client: Client, address: Address, view: View) -> Sample | str:
     }
     try:
         seconds = view.seconds + ANSWER_SECONDS
-        return read_sample(await client.ask(address, SampleLoad, arguments, seconds))
+        return read_sample(await probe(client, target, SampleLoad, arguments, seconds))
     except Forbidden:
         raise
     except UnknownCommand:

@@ -15,6 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from kvtwist import __version__
+from kvtwist.cli.cluster.asking import probe
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
 from kvtwist.cli.files.backup_cut import Cut, unreadable
 from kvtwist.cli.files.backup_input import STANDARD_STREAM
@@ -152,7 +153,7 @@ async def _into_file(stream: BinaryIO, make_copy: Callable[[], _Copy]) -> _Copy:
 def _report(client: Client, table: PartitionMap, keys: int) -> Deferred[Any]:
     """Tell the nodes, for their metrics. Some may be down, or too old to know the command."""
     asked = [
-        client.ask(member.address, commands.BackupDone, {"key_count": keys}, REPORT_SECONDS)
+        probe(client, member, commands.BackupDone, {"key_count": keys}, REPORT_SECONDS)
         for member in table.members
     ]
     # A member that misses this keeps an earlier time, so alerts err on the safe side.
@@ -232,7 +233,7 @@ class _Copy:
         while not last:
             self._show(number, written, opened["data_bytes"])
             arguments = {"backup": opened["backup"], "number": pieces}
-            answer = await self._client.ask(reader.address, commands.ReadBackup, arguments)
+            answer = await self._client.ask(reader, commands.ReadBackup, arguments)
             self.writer.add(answer["piece"])
             self._cut.note_progress()
             written, pieces, last = written + len(answer["piece"]), pieces + 1, answer["last"]

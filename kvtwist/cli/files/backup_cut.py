@@ -99,7 +99,7 @@ class Cut:
             self._unread[node].discard(number)
             try:
                 pinned = {**arguments, "pin": self._pins[node]}
-                return node, await self._client.ask(node.address, commands.OpenBackup, pinned)
+                return node, await self._client.ask(node, commands.OpenBackup, pinned)
             except Unavailable:
                 self.give_up(node)
             except Refused:
@@ -199,7 +199,7 @@ class Cut:
                 more["numbers"] = []
                 try:
                     answer = await self._client.ask(
-                        node.address, commands.PinBackup, more, FOLLOWER_SECONDS
+                        node, commands.PinBackup, more, FOLLOWER_SECONDS
                     )
                 except KvtwistError:  # it leads nothing, so the leaders' pins suffice
                     return
@@ -265,7 +265,7 @@ class Cut:
         self, node: Member, command: type[amp.Command], numbers: list[int], **more: object
     ) -> Values:
         try:
-            return await self._client.ask(node.address, command, {"numbers": numbers, **more})
+            return await self._client.ask(node, command, {"numbers": numbers, **more})
         except (Unavailable, NotLeader) as error:
             raise unreadable(numbers, node, error) from error
 
@@ -275,7 +275,7 @@ class Cut:
 
     def _tell(self, node: Member, command: type[amp.Command], arguments: Values) -> None:
         """Send a request without waiting. If it is lost, a time limit of the node takes over."""
-        told = self._client.ask(node.address, command, arguments, TELL_SECONDS)
+        told = self._client.ask(node, command, arguments, TELL_SECONDS)
         told.addErrback(lambda failure: failure.trap(KvtwistError))
 
 

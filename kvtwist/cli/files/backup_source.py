@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from kvtwist.cli.cluster.asking import probe
 from kvtwist.client import Client
 from kvtwist.core.cluster.cluster_ids import disagreement
 from kvtwist.core.status.conflicts import duplicate_members
@@ -15,7 +18,7 @@ async def require_one_cluster(client: Client) -> None:
 
     :raises Unavailable: they lead to two clusters, or to a node and its copy.
     """
-    addresses, survey = client._kv.links.named, Survey(client.ask)
+    addresses, survey = client._kv.links.named, Survey(partial(probe, client))
     if len(addresses) == 1:
         return
     await survey.ask_nodes(addresses)

@@ -41,12 +41,11 @@ def broken_links(
     :param answers: to `kvtwist.wire.commands.Status`, by member.
     :param has_heartbeats: false in memory, where "silent" only repeats "unreachable".
     """
-    at = {str(member.address): member.name for member in members}
-    broken = set()
-    for name, answer in answers.items():
-        broken |= {(name, at[address]) for address in unreached(answer) if address in at}
-        if has_heartbeats:
-            broken |= {(other, name) for other in answer["silent"] if other in at.values()}
+    members = [*members]
+    broken, known = unconnected(members, answers), {each.name for each in members}
+    if has_heartbeats:
+        for name, answer in answers.items():
+            broken |= {(other, name) for other in answer["silent"] if other in known}
     return {(sender, receiver) for sender, receiver in broken if sender != receiver}
 
 
@@ -95,7 +94,20 @@ def _fault(name: str, address: str, senders: set[str], deaf: set[str]) -> LinkFa
     return LinkFault(name, others, fact, advice)
 
 
-def unreached(answer: Mapping[str, Any]) -> list[str]:
-    """The addresses to which a node has no connection, by its answer to ``Status``. There each has
-    the form ``ADDRESS (reason)``."""
-    return [text.partition(" ")[0] for text in answer["unreachable"]]
+def unconnected(members: Iterable[Member], answers: Mapping[str, Mapping[str, Any]]) -> set[Link]:
+    """The links whose sender has no connection, by the *answers* to ``Status``.
+
+    Nodes report addresses, as ``ADDRESS (reason)``. They do not report that of a dead member if
+    another member is there now.
+    """
+    taken = {each["address"] for each in answers.values()}
+    lost = {
+        name: {text.partition(" ")[0] for text in each["unreachable"]}
+        for name, each in answers.items()
+    }
+    links = set()
+    for member in members:
+        address = str(member.address)
+        is_displaced = member.name not in answers and address in taken
+        links |= {(name, member.name) for name in answers if is_displaced or address in lost[name]}
+    return links

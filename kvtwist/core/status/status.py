@@ -6,7 +6,7 @@ result.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist.core.address import Address
@@ -15,7 +15,8 @@ from kvtwist.core.cluster.cluster_ids import Vote
 from kvtwist.core.cluster.cluster_version import FIRST_VERSION, Support, blockers
 from kvtwist.core.cluster.groups import meta_voters
 from kvtwist.core.cluster.partition_map import PartitionMap
-from kvtwist.core.cluster.topology import ACTIVE
+from kvtwist.core.cluster.target import Target, address_of
+from kvtwist.core.cluster.topology import ACTIVE, Member
 from kvtwist.core.status.clocks import Skew, with_skews
 from kvtwist.core.status.conflicts import (
     abstentions,
@@ -36,7 +37,7 @@ from kvtwist.core.status.health import (
     unless_out_of_reach,
 )
 from kvtwist.core.status.layouts import layout_notes, unless_stuck, with_layout
-from kvtwist.core.status.links import Link, LinkFault, broken_links, link_faults, unreached
+from kvtwist.core.status.links import Link, LinkFault, broken_links, link_faults, unconnected
 from kvtwist.core.status.low_disks import (
     blame_low_disks,
     low_disk_notes,
@@ -103,7 +104,8 @@ class ClusterStatus:
     """What the nodes have answered, and what follows from it.
 
     :ivar partition_map: the topology; ``None`` if no node that answered belongs to a cluster.
-    :ivar answers: for each address the node's status, or the reason why there is none.
+    :ivar answers: the status of each node that was asked, or the reason why there is none. The
+        first nodes are asked by address, and the rest as members of their map.
     :ivar described: the replicas of each member that described them, by its name.
     :ivar undescribed: why other members did not describe their replicas.
     :ivar out_of_reach: the silent members that other members hear. Only the asker is cut off.
@@ -114,7 +116,7 @@ class ClusterStatus:
 
     def __init__(self) -> None:
         self.partition_map: PartitionMap | None = None
-        self.answers: dict[Address, Answer | str] = {}
+        self.answers: dict[Target, Answer | str] = {}
         self.described: dict[str, list[ReplicaStatus]] = {}
         self.undescribed: dict[str, str] = {}
         self.out_of_reach: set[str] = set()
@@ -122,10 +124,10 @@ class ClusterStatus:
         self.unread_clocks: dict[str, str] = {}
         self.foreign: dict[Address, Vote] = {}
 
-    def answered(self) -> dict[Address, Answer]:
+    def answered(self) -> dict[Target, Answer]:
         return {at: each for at, each in self.answers.items() if isinstance(each, dict)}
 
-    def _of_cluster(self) -> dict[Address, Answer]:
+    def _of_cluster(self) -> dict[Target, Answer]:
         """If a member runs twice, only the process at its address in the map counts."""
         known, answers = self.partition_map, self.answered()
         cluster_id = known.cluster_id if known else ""
@@ -141,8 +143,8 @@ class ClusterStatus:
     def votes(self) -> list[Vote]:
         """Return the cluster of each node that has answered, and belongs to one."""
         return [
-            Vote(address, each["identity"], each["cluster_id"])
-            for address, each in self.answered().items()
+            Vote(address_of(target), each["identity"], each["cluster_id"])
+            for target, each in self.answered().items()
             if each["cluster_id"]
         ]
 
@@ -206,7 +208,7 @@ class ClusterStatus:
         silent = dict(self.undescribed)
         for member in self.partition_map.members:
             if member.name not in answers:
-                answer = self.answers.get(member.address, "not asked")
+                answer = self.answers.get(member) or self.answers.get(member.address, "not asked")
                 if isinstance(answer, dict):
                     has_moved = answer["name"] in answers
                     answer = f"{answer['name']} is there now" if has_moved else _OF_ANOTHER
@@ -239,13 +241,14 @@ class ClusterStatus:
         hears."""
         assert self.partition_map is not None
         answers = self.by_name()
+        lost = unconnected(self.partition_map.members, answers)
         return {
             member.name
             for member in self.partition_map.members
-            for each in answers.values()
+            for name, each in answers.items()
             if member.name not in {*answers, *self._old_copies(), *each["silent"]}
             and each["epoch"] == self.partition_map.epoch
-            and str(member.address) not in unreached(each)
+            and (name, member.name) not in lost
             and not self.partition_map.engine
         }
 
@@ -324,12 +327,8 @@ class ClusterStatus:
         node may have no free connection for this client."""
         assert self.partition_map is not None
         answers = self.by_name()
-        lost = {address for each in answers.values() for address in unreached(each)}
-        return {
-            member.name
-            for member in self.partition_map.members
-            if member.name not in answers and str(member.address) not in lost
-        }
+        lost = {name for _, name in unconnected(self.partition_map.members, answers)}
+        return {each.name for each in self.partition_map.members} - {*answers, *lost}
 
     def _by_partition(self) -> dict[int | None, dict[str, ReplicaStatus]]:
         """Return for each partition what each member reports about its replica."""
@@ -517,28 +516,34 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
 
 def _nodes(status: ClusterStatus) -> list[dict[str, Any]]:
     members = status.partition_map.members if status.partition_map else ()
-    names = {member.address: member.name for member in members}
     states = {member.name: member.state for member in members}
     liveness = status.liveness() if status.partition_map else {}
-    nodes: list[dict[str, Any]] = [
-        {"address": str(address), "answers": True, **answer}
-        if isinstance(answer, dict)
-        else {
-            "name": names.get(address),
-            "address": str(address),
-            "answers": False,
-            "error": answer,
-        }
-        for address, answer in status.answers.items()
-    ]
     return [
         {
             **node,
             "state": states.get(node["name"]),
             **liveness.get(node["name"], MemberLiveness()).as_object(),
         }
-        for node in nodes
+        for node in _answers_and_errors(status, members)
     ]
+
+
+def _answers_and_errors(status: ClusterStatus, members: Sequence[Member]) -> Iterator[Answer]:
+    """Yield each answer, each member without one, and each other address that has failed."""
+    heard = status.by_name()
+    listed = {(each["name"], address_of(at)) for at, each in status.answered().items()}
+    missing = [m for m in members if m.name not in heard and (m.name, m.address) not in listed]
+    silent, places = status.silent() if members else {}, {each.address for each in members}
+    for target, answer in status.answers.items():
+        address = address_of(target)
+        failed = {"name": None, "address": str(address), "answers": False}
+        if isinstance(answer, dict):
+            yield {"address": str(address), "answers": True, **answer}
+        elif address not in places:
+            yield failed | {"error": answer}
+        for member in [each for each in missing if each.address == address]:
+            missing.remove(member)
+            yield failed | {"name": member.name, "error": silent[member.name]}
 
 
 def partition_object(verdict: Verdict) -> dict[str, Any]:

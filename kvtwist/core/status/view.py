@@ -17,7 +17,7 @@ from kvtwist.core.cluster.topology import ACTIVE
 from kvtwist.core.events import Event
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.status.health import ReplicaHealth, Verdict
-from kvtwist.core.status.links import unreached
+from kvtwist.core.status.links import unconnected
 from kvtwist.core.status.rates import Rates
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.core.status.summary import UP, election, not_founded
@@ -197,13 +197,8 @@ def _cuts(status: ClusterStatus) -> set[tuple[str, str]]:
     """The pairs of members that answer, and do not reach each other."""
     assert status.partition_map is not None
     answers = status.by_name()
-    names = {str(member.address): member.name for member in status.partition_map.members}
-    return {
-        (min(name, other), max(name, other))
-        for name, answer in answers.items()
-        for address in unreached(answer)
-        if (other := names.get(address)) in answers
-    }
+    links = unconnected(status.partition_map.members, answers)
+    return {(min(link), max(link)) for link in links if link[1] in answers}
 
 
 def _is_cut_off(name: str, states: Mapping[str, str], cuts: Collection[tuple[str, str]]) -> bool:

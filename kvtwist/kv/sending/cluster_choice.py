@@ -1,7 +1,8 @@
 """Chooses the cluster of a new client: that of most of the nodes that answer.
 
 A host that has come back empty may be a cluster of its own, and may answer first. So the client
-waits until the missing answers cannot change the result, but at most `WAIT_SECONDS`.
+waits until the missing answers cannot change the result, but at most `WAIT_SECONDS` and the
+transit time.
 
 A client that replaces another one knows more (`Links.former_id`). It takes another cluster than the
 former one only if most of the user's addresses answer for it. A silent address counts against it.
@@ -16,6 +17,7 @@ from typing import Final
 from kvtwist.core.cluster.cluster_ids import Vote, disagreement, majority
 from kvtwist.errors import NotSent
 from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.kv.sending.transit import transit_seconds
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.link import Link
@@ -44,7 +46,7 @@ class ClusterChoice:
         """
         links = self._links
         link = await links.any_link(seconds, failed)
-        if links.cluster_id or links.expected_id or len(links.all()) == 1:
+        if links.cluster_id or links.expected_id or len(links.dialled()) == 1:
             return link
         votes = await self._collect_votes(deadline)
         chosen, clusters = majority(votes), disagreement(votes)
@@ -55,7 +57,7 @@ class ClusterChoice:
         if clusters and clusters != self._reported:
             self._reported = clusters
             links.log.report("the addresses", f"lead to {clusters}: this client uses {chosen[:8]}")
-        agreeing = [links.to(each.address).direct for each in votes if each.cluster_id == chosen]
+        agreeing = [links.link_to(each.address) for each in votes if each.cluster_id == chosen]
         return link if link in agreeing or not agreeing else links.draw(agreeing)
 
     def _former_or_successor(self, votes: list[Vote]) -> str:
@@ -74,10 +76,11 @@ class ClusterChoice:
     async def _collect_votes(self, deadline: float) -> list[Vote]:
         links, ballot = self._links, _Ballot(self._links)
         began = links.timeouts.seconds()
+        wait_seconds = WAIT_SECONDS + transit_seconds(*links.connected_links())
         while not links.is_stopped:
             votes, missing = ballot.count()
             share_seconds = (min(deadline, self._earliest_deadline()) - began) / 2
-            left_seconds = began + min(WAIT_SECONDS, share_seconds) - links.timeouts.seconds()
+            left_seconds = began + min(wait_seconds, share_seconds) - links.timeouts.seconds()
             if not missing or majority(votes, missing) or left_seconds < 0.001:
                 return votes
             await links.when_changed(left_seconds)
@@ -103,7 +106,7 @@ class _Ballot:
         """The votes, and how many may still come."""
         votes, missing = [], 0
         usable = self._links.connected_links()
-        for link in (each.direct for each in self._links.all()):
+        for link in self._links.dialled():
             if (theirs := link.handshake) is None or link not in usable:
                 missing += link.is_first_attempt or link.is_resolving
             elif cluster_id := theirs.cluster_id or self._ask(link, theirs.identity):
@@ -119,5 +122,6 @@ class _Ballot:
 
         if (link, identity) not in self._asked:
             self._asked[link, identity] = None
-            link.call(commands.Status, {}, WAIT_SECONDS).addErrback(log_if_bug).addCallback(ended)
+            seconds = WAIT_SECONDS + transit_seconds(link)
+            link.call(commands.Status, {}, seconds).addErrback(log_if_bug).addCallback(ended)
         return self._asked[link, identity]

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred, DeferredQueue
 
-from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.raft.quorum import majority
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.leaders import Partition
@@ -24,6 +24,7 @@ from kvtwist.kv.sending.retries import attempt_seconds
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.transit import transit_seconds
 from kvtwist.wire import commands
 
 AGREEMENT_SECONDS: Final = 0.1
@@ -72,12 +73,13 @@ class ClockReader:
             partition = runner.leaders.locate(key)
             # In a cluster in memory, only the owner has the key.
             replicas = partition.replicas if known.settings.durable else partition.replicas[:1]
-            asks = [partial(self._ask_replica, each.address) for each in replicas]
+            asks = [partial(self._ask_replica, each) for each in replicas]
             if known.engine:
                 asks = [partial(self._ask_gateway, partition)]
             # While a replica moves, the row has the old and the new one.
             needed = majority(min(len(asks), known.replicas_in_force or len(asks)))
-            seconds = attempt_seconds(failures, deadline - runner.seconds())
+            transit = transit_seconds(*runner.links.connected_links())
+            seconds = attempt_seconds(failures, deadline - runner.seconds(), transit)
             self._oldest_seconds = inf
             asking = [Deferred.fromCoroutine(ask(seconds)) for ask in asks]
             readings, errors = await _collect(asking, needed)
@@ -95,8 +97,8 @@ class ClockReader:
                 raise runner.final_error(errors[-1], timeout_seconds)
         raise AssertionError("unreachable: counting never ends")
 
-    async def _ask_replica(self, address: Address, seconds: float) -> Bounds:
-        route = self._runner.links.to(address)
+    async def _ask_replica(self, member: Member, seconds: float) -> Bounds:
+        route = self._runner.links.to(member)
         await route.when_first_attempt_ended(seconds)
         return await self._ask(route, seconds)
 

@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.core.address import Address
 from kvtwist.errors import NotSent
+from kvtwist.kv.sending.transit import transit_seconds
 from kvtwist.wire.commands import Tunnel
 from kvtwist.wire.connection.link import DEFAULT_TIMES, Link
 
@@ -26,8 +27,8 @@ DRY_RUN_SECONDS: Final = 1.0
 BUSY_TRY_EVERY: Final = 11
 """A busy relay is asked in one of so many attempts. If a member fails, all clients ask at once."""
 
-MakeTunnel: TypeAlias = Callable[[str, Callable[[], Awaitable[Address]]], Link]
-"""Makes a link to a member, from its name and a function that finds a relay."""
+MakeTunnel: TypeAlias = Callable[[Address, str, Callable[[], Awaitable[Address]]], Link]
+"""Makes a link to a member, from its address, its name, and a function that finds a relay."""
 
 
 class Detour:
@@ -77,13 +78,14 @@ class Detour:
         elif direct.is_first_attempt and self._has_head_start:
             self._after(HEAD_START_SECONDS, self._end_head_start)
         else:
-            self.link = self._make(member, self._find_relay)
+            self.link = self._make(direct.address, member, self._find_relay)
             self.link.start()
 
-    def reset(self) -> None:
-        """The address belongs to another member now."""
-        self._was_direct = False
-        self.stop()
+    def move(self, direct: Link) -> None:
+        """The member has another address. An open tunnel stays, because a backup may need it."""
+        self._direct, self._was_direct, self._has_head_start = direct, False, True
+        if self.link is None or self.link.connection is None:
+            self.stop()
 
     def stop(self) -> Deferred[None]:
         """Close the tunnel at once. Fires when it is closed."""
@@ -126,7 +128,8 @@ class Detour:
         if self._was_direct and relay.is_busy and self._attempts % BUSY_TRY_EVERY:
             raise NotSent("the other nodes are overloaded")
         resolved = relay.resolved  # its connection may end during the waits
-        await relay.call(Tunnel, {"member": self._member, "dry_run": True}, DRY_RUN_SECONDS)
+        seconds = DRY_RUN_SECONDS + transit_seconds(relay)
+        await relay.call(Tunnel, {"member": self._member, "dry_run": True}, seconds)
         if self._was_direct and not self._direct.is_quiet:
             # It has probably restarted, and the relay was first to notice.
             await self._direct.when_attempt_ended(DEFAULT_TIMES.reconnect_max_seconds)

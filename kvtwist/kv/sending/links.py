@@ -1,7 +1,8 @@
-"""The client's connections: one `Route` to each node, made when the client first needs it.
+"""The client's connections: a `Link` for each address, and a `Route` for each member.
 
-A link accepts any node of the cluster. The routes decide by the handshakes which link serves which
-member.
+Both are made when the client first needs them. A link accepts any node of the cluster. A route
+borrows a link whose handshake names its member. Each link also has an *anonymous* route, to
+whichever node answers there.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from kvtwist import __version__
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import Vote
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.target import Target
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.rights import ALL_KEYS
 from kvtwist.endpoint import Dialer, is_name
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
@@ -111,7 +114,10 @@ class Links:
         self._pauses: _Waiters = {}
         self._waiting: _Waiters = {}  # for a connection
         self._watching: _Waiters = {}  # for any change
-        self._routes: dict[Address, Route] = {}
+        self._links: dict[Address, Link] = {}
+        self._anonymous: dict[Address, Route] = {}
+        self._routes: dict[str, Route] = {}  # by `_key`
+        self._members: dict[str, Member] = {}  # those of `followed`, by `_key`
         self._last_seen: dict[Address, Vote] = {}
         self._tls = tls
         self._expiry = ExpiryWarning(tls)
@@ -127,30 +133,55 @@ class Links:
             self.to(address)
         _in_this_process.add(self)
 
-    def to(self, address: Address) -> Route:
-        """The route to the member at *address*. A new route starts to connect at once.
+    def to(self, target: Target) -> Route:
+        """The route to a member. A new route starts to connect at once.
+
+        An address means its member if the map has exactly one there, and otherwise whoever answers.
 
         :raises NotSent: when the client was closed.
         """
-        route = self._routes.get(address)
-        if route is not None:
-            return route
+        if isinstance(target, Member):
+            key = self._key(target)
+            return self._routes.get(key) or self._add_route(self._members.get(key, target))
+        if len(there := self._members_at(target)) == 1:
+            return self.to(there[0])
+        self.link_to(target)
+        return self._anonymous[target]
+
+    def link_to(self, address: Address) -> Link:
+        """The link to *address*. A new link starts to connect at once."""
+        if address in self._links:
+            return self._links[address]
         if self.is_stopped:
             raise NotSent(self.why_stopped)
         if self._is_too_far(address):
             raise NotSent(f"{address} is on another machine, and this client has no certificate")
         link = self._make_link(address, check_peer=partial(self._check_direct_peer, address))
-        detour = Detour(self._reactor, link, self._relays, partial(self._make_tunnel, address))
-        route = self._routes[address] = Route(self._reactor, link, detour)
-        self._assign(route)
+        self._links[address], self._anonymous[address] = link, self._make_route(link)
         link.start()
+        return link
+
+    def _key(self, member: Member) -> str:
+        """A member's name, which outlasts its state, address and identity. Gateways may share a
+        name, and never move."""
+        is_gateway = self.followed is not None and self.followed.engine
+        return f"{member.name} {member.address}" if is_gateway else member.name
+
+    def _members_at(self, address: Address) -> list[Member]:
+        return [each for each in self._members.values() if each.address == address]
+
+    def _add_route(self, member: Member) -> Route:
+        if self.is_stopped:
+            raise NotSent(self.why_stopped)
+        route = self._make_route(self.link_to(member.address), member.name)
+        # A dial that has failed at once may have added the route already.
+        route = self._routes.setdefault(self._key(member), route)
         self._choose([route])
         return route
 
-    def connected_to(self, address: Address) -> Route | None:
-        """The route to *address*, if there is one with a connection."""
-        route = self._routes.get(address)
-        return route if route is not None and route.connection is not None else None
+    def _make_route(self, link: Link, member: str = "") -> Route:
+        detour = Detour(self._reactor, link, self._relays, self._make_tunnel)
+        return Route(self._reactor, link, detour, member)
 
     def readable_prefixes(self) -> tuple[bytes, ...]:
         """By the client's certificate."""
@@ -201,22 +232,39 @@ class Links:
     def follow(self, partition_map: PartitionMap) -> None:
         """Expect the members where this map has them."""
         before, self.followed = self.followed, partition_map
-        if before is None or _places(before) != _places(partition_map):
-            for route in self.all():
-                self._assign(route)
-            self._choose(self.all())
+        self._members = {self._key(each): each for each in partition_map.members}
+        if not self.is_stopped and (before is None or _places(before) != _places(partition_map)):
+            for key, member in self._members.items():
+                self._place(key, member)
+            self._choose_all()
             _wake(self._waiting)
         self.drop_unused()
 
+    def _place(self, key: str, member: Member) -> None:
+        """Move the route of *member* to its address, or add a route if a link is there."""
+        route = self._routes.get(key)
+        if route is None:
+            if link := self._links.get(member.address):
+                self._routes[key] = self._make_route(link, member.name)
+        elif self._is_too_far(member.address):
+            self._routes.pop(key).stop()
+        elif route.address != member.address:
+            route.move(self.link_to(member.address))
+
     def drop_unused(self) -> None:
-        """Drop the routes to places that members have left. Those that the user has named stay."""
+        """Drop the routes of former members, and the links to addresses that members have left,
+        once they are down. The links that the user has named stay."""
         if self.followed is None:
             return
-        for address, route in [*self._routes.items()]:
-            is_dead = route.direct.connection is None and not route.is_first_attempt
-            if is_dead and not route.member and address not in self.named:
-                self._routes.pop(address).stop()
+        for key, route in [*self._routes.items()]:
+            if key not in self._members and (route.is_down or route.link is not route.direct):
+                self._routes.pop(key, route).stop()
+        used = {*self.named, *(each.address for each in self._routes.values())}
+        for address, route in [*self._anonymous.items()]:
+            if route.is_down and address not in used and not self._members_at(address):
                 self._last_seen.pop(address, None)
+                self._links.pop(address).stop()
+                self._anonymous.pop(address).stop()
 
     def redial_misled(self) -> None:
         """Look a member's host name up again if it has led to another member: DNS may have lagged.
@@ -230,19 +278,13 @@ class Links:
             if is_spare and route.member and is_name(route.address.host):
                 link.disconnect("its name has led to another member")
 
-    def _assign(self, route: Route) -> None:
-        """Tell *route* which member is at its address."""
-        if self.followed is not None:
-            cluster_id, names = _places(self.followed)
-            route.expect(cluster_id, names.get(route.address, ""))
-
     def _pinged(self, link: Link) -> None:
         """*link* may have become quiet, or be heard again."""
         self.freezes.count()
         self._expiry.check(self.log, self.freezes.wall_seconds())
-        route = self._routes.get(link.address)
-        if link.is_quiet or (route and (route.link is not route.direct or route.detour.link)):
-            self._choose(self.all())
+        routes = (each for each in self._routes.values() if link in (each.direct, each.detour.link))
+        if link.is_quiet or any(each.via or each.detour.link for each in routes):
+            self._choose_all()
         self.on_ping()
         self.check_calls(link)
 
@@ -250,18 +292,18 @@ class Links:
         if link.connection is not None:
             self.on_open()
             self._expiry.check(self.log, self.freezes.wall_seconds())
-        route = self._routes.get(link.address)
         if self.log.wants_debug and not self.is_stopped:
-            kind = "connection" if route and route.direct is link else "tunnel"
+            kind = "connection" if link in self.dialled() else "tunnel"
             news = "is open" if link.connection else f"is down: {link.trouble}"
             self.log.debug(f"the {kind} to {link.address}", news)
-        if link.connection is None and route is not None and route.direct is link:
-            self._connection_log.attempt_failed(route)
-        self._choose(self.all())
+        for route in self.all():
+            if link.connection is None and route.direct is link:
+                self._connection_log.attempt_failed(route)
+        self._choose_all()
         if link.connection is None and self.followed is not None and not self._relays():
             for member in self.followed.members:  # one that has led nothing may be the last
                 with suppress(NotSent):
-                    self.to(member.address)
+                    self.to(member)
         if link.connection is not None:
             _wake(self._waiting)
         self.notify()
@@ -273,14 +315,17 @@ class Links:
     def notify(self) -> None:
         _wake(self._watching)
 
+    def _choose_all(self) -> None:
+        self._choose(self._every_route())
+
     def _choose(self, routes: Sequence[Route]) -> None:
         """Let *routes* take their best links. Only then do the callers that wait go on."""
         if self.is_stopped:
             return
         others = self._relays()
         for route in routes:
-            route.choose(others)
-        self._connection_log.look_at(routes)
+            route.choose(others, self.followed.cluster_id if self.followed else "")
+        self._connection_log.look_at(self.all())
         has_relays = self.followed is not None and not self.followed.engine
         for route in routes:
             route.detour.need(route.member if has_relays and route.needs_tunnel else "")
@@ -296,14 +341,14 @@ class Links:
         wanted = self.followed.cluster_id if self.followed and not self.cluster_id else ""
         return [
             link
-            for link in (each.direct for each in self.all())
+            for link in self.dialled()
             if link.handshake is not None
             and (wanted in ("", link.handshake.cluster_id) or link.address in self.named)
         ]
 
     def connected_links(self) -> list[Link]:
         """The links to any node of the cluster, even to one that the map does not have."""
-        tunnels = (each.detour.link for each in self.all())
+        tunnels = (each.detour.link for each in self._routes.values())
         return [*self._relays(), *(each for each in tunnels if each and each.connection)]
 
     @property
@@ -313,7 +358,7 @@ class Links:
             return False
         cluster_id, names = _places(self.followed)
         return any(
-            theirs and theirs.name in names.values() and theirs.cluster_id in ("", cluster_id)
+            theirs and theirs.name in names and theirs.cluster_id in ("", cluster_id)
             for theirs in (link.handshake for link in self.connected_links())
         )
 
@@ -323,8 +368,8 @@ class Links:
         never reached, which would hide a wrong address."""
         if self.is_stopped or (self.followed is None and end_seconds == inf):
             return False
-        refusals = sum(each.direct.refused is not None for each in self.all())
-        return 2 * refusals <= len(self._routes) or self.reaches_a_member
+        refusals = sum(each.refused is not None for each in self.dialled())
+        return 2 * refusals <= len(self._links) or self.reaches_a_member
 
     def mark(self, error: _Error) -> _Error:
         """Note in *error* which cluster it comes from, for `is_foreign`."""
@@ -346,10 +391,23 @@ class Links:
         if self.is_stopped:  # to other clients, its errors are no outage of their cluster
             return frozenset({self.why_stopped})
         cluster_id = self.followed.cluster_id if self.followed else ""
-        return frozenset(map(str, [*self._routes, cluster_id])) - {""}
+        return frozenset(map(str, [*self._links, cluster_id])) - {""}
 
     def all(self) -> list[Route]:
-        return list(self._routes.values())
+        """The routes to members, and the anonymous routes of the other addresses."""
+        at: dict[Link, list[Route]] = {}
+        for route in self._routes.values():
+            at.setdefault(route.direct, []).append(route)
+        return [
+            each for route in self._anonymous.values() for each in at.get(route.direct, [route])
+        ]
+
+    def _every_route(self) -> list[Route]:
+        return [*self._routes.values(), *self._anonymous.values()]
+
+    def dialled(self) -> list[Link]:
+        """The link of each address, with or without a connection."""
+        return [*self._links.values()]
 
     async def any(self, seconds: float) -> Route:
         """A random route that has a connection. If none has one, the first that gets one.
@@ -440,7 +498,8 @@ class Links:
             return succeed(None)
         _wake(self._pauses)
         self.notify()
-        stopping = [each.addErrback(log_if_bug) for route in self.all() for each in route.stop()]
+        parts: list[Route | Link] = [*self._every_route(), *self.dialled()]
+        stopping = [each.stop().addErrback(log_if_bug) for each in parts]
         _wake(self._waiting)
         return DeferredList(stopping).addCallback(lambda _: None)
 
@@ -469,7 +528,7 @@ class Links:
 
         A Twisted client that was never connected goes on: ``twistd`` forks to become a daemon.
         """
-        is_used = any(each.direct.was_connected for each in self.all()) or bool(self.cluster_id)
+        is_used = any(each.was_connected for each in self.dialled()) or bool(self.cluster_id)
         if is_used or isinstance(self._reactor, LoopReactor):
             self._is_inherited = True
             if not self._is_stopped:
@@ -477,16 +536,17 @@ class Links:
             self._release()
 
     def _release(self) -> None:
-        routes, self._routes = self.all(), {}
-        for route in routes:
-            route.release(self.is_inherited)
+        parts: list[Route | Link] = [*self._every_route(), *self.dialled()]
+        self._links, self._anonymous, self._routes = {}, {}, {}
+        for each in parts:
+            each.release(self.is_inherited)
 
     def other_clusters(self) -> list[Vote]:
         """The nodes that answer for another cluster than the one that this client follows."""
         wanted = self.followed.cluster_id if self.followed else self.expected_id
         return [
             vote
-            for link in (each.direct for each in self.all())
+            for link in self.dialled()
             if (link.connection or link.refused) and (vote := self._last_seen.get(link.address))
             if vote.cluster_id and not vote.cluster_id.startswith(wanted)
         ]
@@ -518,9 +578,9 @@ class Links:
         )
 
 
-def _places(partition_map: PartitionMap) -> tuple[str, dict[Address, str]]:
-    """The cluster, and the name of the member at each address."""
-    return partition_map.cluster_id, {each.address: each.name for each in partition_map.members}
+def _places(partition_map: PartitionMap) -> tuple[str, dict[str, Address]]:
+    """The cluster, and the address of each member."""
+    return partition_map.cluster_id, {each.name: each.address for each in partition_map.members}
 
 
 def _wake(waiters: _Waiters) -> None:

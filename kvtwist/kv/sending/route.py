@@ -34,20 +34,20 @@ class Mute(NotSent):
 class Route:
     """Sends as a `Link` does.
 
-    :ivar direct: the link to `address`.
-    :ivar member: its name; empty if the map has no member at `address`. Then any node will do.
-    :ivar cluster_id: the member's.
+    :ivar direct: the link to `address`. Other routes may use it too.
+    :ivar member: its name; empty for an anonymous route, which takes any node at `address`.
     :ivar link: the one in use; `direct` if none leads to the member.
     :ivar connection: to the member; ``None`` if there is none.
     :ivar kept: the route stays with this connection while it lasts, even if there is a better one.
     """
 
-    def __init__(self, reactor: Any, direct: Link, detour: Detour) -> None:
+    def __init__(self, reactor: Any, direct: Link, detour: Detour, member: str) -> None:
         self._reactor = reactor
         self.address = direct.address
         self.direct = self.link = direct
         self.detour = detour
-        self.member = self.cluster_id = ""
+        self.member = member
+        self._cluster_id = ""
         self.connection: Connection | None = None
         self.kept: Connection | None = None
         self._was_connected = self._is_stopped = False
@@ -84,7 +84,7 @@ class Route:
         there = self.direct.handshake
         if there is None:
             return self.direct.trouble
-        if there.cluster_id != self.cluster_id:
+        if self._cluster_id not in ("", there.cluster_id):
             return "it belongs to another cluster, or to none yet"
         return f"{shown(there.name)} is there now"
 
@@ -95,17 +95,20 @@ class Route:
             return ""
         return str(self.detour.relay if self.link is self.detour.link else self.link.address)
 
-    def expect(self, cluster_id: str, member: str) -> None:
-        """The map has this member at `address`. If that is news, the route begins anew."""
-        self.cluster_id = cluster_id
-        if member != self.member:
-            self.member, self._was_connected = member, False
-            self.detour.reset()
+    def move(self, direct: Link) -> None:
+        """Follow the member to the address of *direct*."""
+        self.address, self.direct = direct.address, direct
+        self._was_connected = self.connection is not None
+        self.detour.move(direct)
 
-    def choose(self, others: Iterable[Link]) -> None:
-        """Take the best link. Call it after each change of a link or of `member`."""
+    def choose(self, others: Iterable[Link], cluster_id: str) -> None:
+        """Take the best link. Call it after each change of a link or of the map.
+
+        :param cluster_id: the member's; empty if the client has no map yet.
+        """
         if self._is_stopped:
             return
+        self._cluster_id = cluster_id
         if self.kept is None or self.kept is not self.link.connection or not self._fits(self.link):
             links = [self.direct, *others, self.detour.link] if self.member else []
             fitting = [each for each in links if each and self._fits(each)]
@@ -116,10 +119,10 @@ class Route:
     def _fits(self, link: Link) -> bool:
         """A member that has no cluster yet fits: its status says why."""
         theirs = link.handshake
-        return theirs is not None and (
-            not self.member
-            or (theirs.name == self.member and theirs.cluster_id in ("", self.cluster_id))
-        )
+        if theirs is None or not self.member:
+            return theirs is not None
+        is_ours = not self._cluster_id or theirs.cluster_id in ("", self._cluster_id)
+        return is_ours and theirs.name == self.member
 
     def notify(self) -> None:
         """End all waits: something has changed."""
@@ -154,31 +157,31 @@ class Route:
     ) -> Deferred[Arguments]:
         """Send *command*. Without a connection it fails with `NotSent`."""
         if self.connection is None:
-            return fail(self._not_sent())
+            return fail(self.not_sent())
         return self.connection.call(command, arguments, timeout_seconds)
 
     def send(self, call: Call, arguments: Arguments) -> None:
         """Send the command of *call*. Without a connection it fails with `NotSent`."""
         if self.connection is None:
-            call.failed(self._not_sent())
+            call.failed(self.not_sent())
         else:
             self.connection.send(call, arguments)
 
-    def stop(self) -> list[Deferred[None]]:
-        """Close its links for good. Each result fires when one is closed."""
+    def stop(self) -> Deferred[None]:
+        """End the route for good. Fires when its tunnel is closed."""
         self._is_stopped, self.connection = True, None
-        stopping = [self.detour.stop(), self.direct.stop()]
+        stopping = self.detour.stop()
         self.notify()
         return stopping
 
     def release(self, is_inherited: bool) -> None:
         """As `Link.release`."""
         self._is_stopped, self.connection = True, None
-        self.direct.release(is_inherited)
         if self.detour.link is not None:
             self.detour.link.release(is_inherited)
 
-    def _not_sent(self) -> NotSent:
+    def not_sent(self) -> NotSent:
+        """The error for a request while there is no connection."""
         why = self.trouble or "connection lost"
         direct, tunnel = self.direct, self.detour.link
         is_greeting = direct.is_first_attempt and direct.was_accepted

@@ -18,7 +18,6 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.concurrency.gather import all_of
-from kvtwist.core.address import Address
 from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.call_limit import CallLimit
@@ -148,14 +147,14 @@ class ScanPages:
         self._drain(name)
 
     async def _ask(
-        self, read: _Read, address: Address, numbers: Sequence[int], seconds: float
+        self, read: _Read, route: Route, numbers: Sequence[int], seconds: float
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
         if read.has_answer:
             arguments = arguments | {"is_continued": True}
         try:
-            pages = await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
+            pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
         except UnknownCommand:
             pages = []
         except KvtwistError as error:
@@ -167,18 +166,18 @@ class ScanPages:
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
-            asking = (self._ask_old(read, address, each, max(0.0, seconds)) for each in some)
+            asking = (self._ask_old(read, route, each, max(0.0, seconds)) for each in some)
             pages += await all_of(map(Deferred.fromCoroutine, asking))
         return pages
 
-    async def _ask_old(self, read: _Read, address: Address, number: int, seconds: float) -> Paged:
+    async def _ask_old(self, read: _Read, route: Route, number: int, seconds: float) -> Paged:
         """A node of release 0.3.0 or before reads one partition, and knows no folders or counts."""
         is_reverse, arguments = read.arguments["reverse"], read.arguments | {"partition": number}
         if (bound := read.bounds[number]) is not None:
             arguments["end" if is_reverse else "start"] = bound
         try:
             command = ScanReverse if is_reverse else Scan
-            answer = await self._calls.ask(address, command, arguments, seconds, (number,))
+            answer = await self._calls.ask(route, command, arguments, seconds, (number,))
         except KvtwistError as error:
             return error
         ends, is_counted = (answer["next_key"], answer["revision"]), arguments.get("count_ms")
@@ -187,12 +186,12 @@ class ScanPages:
 
 async def ask_for_pages(
     calls: NodeCalls,
-    address: Address,
+    route: Route,
     command: type[amp.Command],
     arguments: Values,
     numbers: Sequence[int],
     seconds: float,
 ) -> list[Paged]:
     """Send a command whose answer has a page for each of these partitions."""
-    answer = await calls.ask(address, command, arguments | {"numbers": numbers}, seconds, numbers)
+    answer = await calls.ask(route, command, arguments | {"numbers": numbers}, seconds, numbers)
     return pages_of(answer, len(numbers))

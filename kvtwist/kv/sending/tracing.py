@@ -25,7 +25,6 @@ from kvtwist.kv.log import IS_IN_HOOK
 from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.kv.sending.request import FailedAttempt, Request
 from kvtwist.kv.sending.route import Route
-from kvtwist.kv.sending.shared_addresses import real_address
 
 KEY_LETTERS_MAX: Final = 120
 _TOKEN: Final = re.compile(rb"([\w-]{12})[\w-]{20,}")
@@ -160,7 +159,7 @@ class Trace:
             retry_reason=reason,
             partition=self.partition,
             node=_name_of(route) if route else None,
-            address=real_address(route.address) if route else None,
+            address=route.address if route else None,
             outcome="not_done" if error and error is self.function_error else _outcome_of(error),
             error=error,
         )

@@ -16,13 +16,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.core.address import Address
 from kvtwist.errors import Overloaded, Unavailable
+from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.codec import Values
 
 SHARERS_MAX: Final = 64
 
-_Key: TypeAlias = tuple[Address, tuple[int, ...]]
+_Key: TypeAlias = tuple[Route, tuple[int, ...]]
 
 
 class _Start(NamedTuple):
@@ -34,12 +34,12 @@ class _Start(NamedTuple):
 class WatchStarts:
     """:param ask: sends a `Watch` to a node. Its last argument is the timeout in seconds."""
 
-    def __init__(self, ask: Callable[[Address, Values, float], Deferred[Values]]) -> None:
+    def __init__(self, ask: Callable[[Route, Values, float], Deferred[Values]]) -> None:
         self._ask = ask
         self._queues: dict[_Key, deque[_Start]] = {}
 
-    def ask(self, address: Address, arguments: Values, seconds: float) -> Deferred[Values]:
-        start, key = _Start(Deferred(), arguments, seconds), (address, tuple(arguments["watched"]))
+    def ask(self, route: Route, arguments: Values, seconds: float) -> Deferred[Values]:
+        start, key = _Start(Deferred(), arguments, seconds), (route, tuple(arguments["watched"]))
         if key in self._queues:
             self._queues[key].append(start)
         else:

@@ -23,12 +23,12 @@ from typing import Final
 
 from kvtwist.api.records import Item
 from kvtwist.concurrency.gather import all_of
-from kvtwist.core.address import Address
 from kvtwist.core.state.scan import ITEM_BYTES
 from kvtwist.errors import TooLarge, Unavailable, UnknownCommand
 from kvtwist.kv.cursor import Position
 from kvtwist.kv.scan import ScanArguments, items_of, runs_of, selected
 from kvtwist.kv.sending.retries import whole_ms
+from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.scan_pages import ask_for_pages
 from kvtwist.kv.snapshots.old_nodes import was_written
 from kvtwist.kv.snapshots.rounds import UNKNOWN_COMMAND, Mark, Rounds
@@ -211,9 +211,9 @@ class RangeCopy:
         common = range_arguments(sorted(rounds.ranges, key=lambda each: each.start))
         common |= {"keys_only": rounds.keys_only, "bytes_max": self.bytes_max}
 
-        async def ask(address: Address, numbers: Sequence[int], seconds: float) -> Sequence[Paged]:
+        async def ask(route: Route, numbers: Sequence[int], seconds: float) -> Sequence[Paged]:
             arguments = common | {"timeout_ms": whole_ms(seconds)}
-            return await ask_for_pages(calls, address, ReadSnapshot, arguments, numbers, seconds)
+            return await ask_for_pages(calls, route, ReadSnapshot, arguments, numbers, seconds)
 
         try:
             page = (await calls.ask_leaders([0], ask, self._view.timeout_seconds, rounds.trace))[0]

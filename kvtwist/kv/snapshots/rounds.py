@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.scan import KeyRange
 from kvtwist.errors import UnknownCommand
 from kvtwist.kv.scan import ScanArguments, partitions_of
+from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.scan_pages import ask_for_pages
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.view import View
@@ -62,11 +62,11 @@ class Rounds:
         if key_count is not None:
             common["changes_max"] = CHANGES_PER_PAGE + CHANGES_PER_KEY * key_count // len(marks)
 
-        async def ask(address: Address, numbers: Sequence[int], seconds: float) -> Sequence[Paged]:
+        async def ask(route: Route, numbers: Sequence[int], seconds: float) -> Sequence[Paged]:
             revisions, times = zip(*[marks[number] for number in numbers], strict=True)
             arguments = common | {"revisions": revisions, "times": times}
             with suppress(UnknownCommand):
-                return await ask_for_pages(calls, address, ReadChanges, arguments, numbers, seconds)
+                return await ask_for_pages(calls, route, ReadChanges, arguments, numbers, seconds)
             return [Page(note=UNKNOWN_COMMAND)] * len(numbers)
 
         calls = self.view.calls

@@ -8,13 +8,13 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.api.records import Change
 from kvtwist.concurrency.gather import all_of
-from kvtwist.core.address import Address
 from kvtwist.core.state import changes
 from kvtwist.errors import Compacted, KvtwistError, NotLeader, Unavailable
 from kvtwist.kv.cursor import cursor_at, read_cursor, short_id
 from kvtwist.kv.scan import partitions_of
 from kvtwist.kv.sending.calls import PARKED_ANSWER_SECONDS, is_crowded
 from kvtwist.kv.sending.retries import whole_ms
+from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.view import View
 from kvtwist.kv.watching.peek import peek
@@ -72,24 +72,24 @@ async def _poll(view: View, trace: Trace, number: int, revision: int, end_second
         "takes_turns": True,
     }
 
-    async def ask(address: Address, seconds_max: float, late_seconds: float) -> Values:
+    async def ask(route: Route, seconds_max: float, late_seconds: float) -> Values:
         seconds = max(0.0, min(end_seconds - view.runner.seconds(), seconds_max))
         timed = arguments | {"timeout_ms": whole_ms(seconds)}
-        answer = await view.calls.watch(address, timed, seconds + late_seconds)
+        answer = await view.calls.watch(route, timed, seconds + late_seconds)
         if answer["forgotten"]:
             raise compacted()
         if [*answer["watched"]] != [number] or len(answer["revisions"]) != 1:
-            raise Unavailable(f"{address} does not lead partition {number}")
+            raise Unavailable(f"{route.address} does not lead partition {number}")
         return answer
 
-    async def search(address: Address, *_: object) -> list[Values]:
-        return [await ask(address, FIRST_WAIT_SECONDS, ANSWER_SECONDS)]
+    async def search(route: Route, *_: object) -> list[Values]:
+        return [await ask(route, FIRST_WAIT_SECONDS, ANSWER_SECONDS)]
 
     if end_seconds > view.runner.seconds():
         leaders = view.runner.leaders
         route = leaders.partitions[number].leader
         try:
-            return await ask(route.address, WAIT_SECONDS, PARKED_ANSWER_SECONDS)
+            return await ask(route, WAIT_SECONDS, PARKED_ANSWER_SECONDS)
         except KvtwistError as error:
             if not (isinstance(error, NotLeader | Unavailable) or is_crowded(error)):
                 raise

@@ -24,7 +24,6 @@ from typing import Any, Final, Literal, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, fills_page
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
@@ -104,8 +103,8 @@ class Polls:
         self._idle: dict[int, None] = {}  # an ordered set: the partitions without a request
         self._troubles: dict[int, _Trouble] = {}
         self._working: dict[Deferred[Any], None] = {}
-        self._parked: dict[Address, _Parked] = {}
-        self._sources: dict[int, Address] = {}  # by partition, a follower that has more changes
+        self._parked: dict[Route, _Parked] = {}
+        self._sources: dict[int, Route] = {}  # by partition, a follower that has more changes
         self._results: deque[Callable[[], None]] = deque()
         self._readers: list[Deferred[None]] = []
         self._clock_seconds = self._clock_read_at = 0.0
@@ -229,19 +228,18 @@ class Polls:
             elif is_complete or number not in revisions:
                 by_leader[self._leaders.partitions[number].leader].append(number)
                 del self._idle[number]
-        for leader, numbers in by_leader.items():
-            address = leader.address
-            numbers += self._withdraw(address)
+        for route, numbers in by_leader.items():
+            numbers += self._withdraw(route)
             known = [revisions[number] for number in numbers] if is_complete else None
             seconds = FIRST_WAIT_SECONDS if self._troubles.keys() & numbers else WAIT_SECONDS
-            asking = self._ask(address, numbers, known, seconds if is_complete else ATTEMPT_SECONDS)
+            asking = self._ask(route, numbers, known, seconds if is_complete else ATTEMPT_SECONDS)
             if is_complete:
-                self._parked[address] = _Parked(asking, numbers, self._seconds())
-            self._work(asking, partial(self._answered, leader, numbers, is_complete))
+                self._parked[route] = _Parked(asking, numbers, self._seconds())
+            self._work(asking, partial(self._answered, route, numbers, is_complete))
 
-    def _withdraw(self, address: Address) -> Sequence[int]:
-        """Cancel the request that waits at *address*, if one does. Returns its partitions."""
-        parked = self._parked.pop(address, None)
+    def _withdraw(self, route: Route) -> Sequence[int]:
+        """Cancel the request that waits at *route*, if one does. Returns its partitions."""
+        parked = self._parked.pop(route, None)
         if parked is None or parked.asking not in self._working:
             return ()
         del self._working[parked.asking]
@@ -251,7 +249,7 @@ class Polls:
         return parked.numbers
 
     def _ask(
-        self, address: Address, numbers: Sequence[int], revisions: Any, seconds: float, **more: int
+        self, route: Route, numbers: Sequence[int], revisions: Any, seconds: float, **more: int
     ) -> Deferred[Values]:
         arguments: Values = {
             "watched": numbers,
@@ -261,7 +259,7 @@ class Polls:
             **more,
         }
         late_seconds = ANSWER_SECONDS if seconds == ATTEMPT_SECONDS else PARKED_ANSWER_SECONDS
-        return self._view.calls.watch(address, arguments, seconds + late_seconds)
+        return self._view.calls.watch(route, arguments, seconds + late_seconds)
 
     def _work(self, work: Deferred[Any], handle: Callable[[Any, float], None]) -> None:
         """When *work* has ended, call *handle* with its result and its duration in seconds."""
@@ -301,7 +299,7 @@ class Polls:
         forgotten = [number for number in numbers if number in answer["forgotten"]]
         for number in forgotten:
             del self._idle[number]
-            asking = Deferred.fromCoroutine(self._ask_others(asked.address, number))
+            asking = Deferred.fromCoroutine(self._ask_others(asked, number))
             self._work(asking, partial(self._others_answered, number))
         not_led = [each for each in numbers if each not in reached and each not in forgotten]
         if not_led:
@@ -379,7 +377,7 @@ class Polls:
 
     # -- forgotten changes ----------------------------------------------------------------------
 
-    async def _ask_others(self, leader: Address, number: int) -> Values | None:
+    async def _ask_others(self, leader: Route, number: int) -> Values | None:
         """The changes of a partition that its leader has forgotten, from another replica.
 
         Returns ``None`` if a replica may have them later.
@@ -390,12 +388,13 @@ class Polls:
         trouble = self._troubles.get(number)
         is_patient = trouble is None or trouble.searches < ABSENT_ATTEMPTS
         for member in self._leaders.partitions[number].replicas:
-            if member.address == leader:
+            if member.name == leader.member:
                 continue
             try:
-                if self._view.runner.links.to(member.address).link.silence.is_noted:
+                route = self._view.runner.links.to(member)
+                if route.link.silence.is_noted:
                     raise Unavailable(f"{member.name} is silent")
-                answer = await self._ask_follower(member.address, number)
+                answer = await self._ask_follower(route, number)
             except Unavailable:
                 may_have_them = may_have_them or is_patient
                 continue
@@ -406,13 +405,13 @@ class Polls:
             return None
         raise compacted()
 
-    async def _ask_follower(self, address: Address, number: int) -> Values:
+    async def _ask_follower(self, route: Route, number: int) -> Values:
         """After a full page it is asked again: going by the leader would halve the speed."""
         revision = self._backlog.fetched[number]
-        answer = await self._ask(address, [number], [revision], ATTEMPT_SECONDS, consistency=STALE)
+        answer = await self._ask(route, [number], [revision], ATTEMPT_SECONDS, consistency=STALE)
         size_bytes = sum(len(each or b"") for each in (*answer["keys"], *answer["values"]))
         if any(fills_page(reached - revision, size_bytes) for reached in answer["revisions"]):
-            self._sources[number] = address
+            self._sources[number] = route
         return answer
 
     def _source_answered(self, number: int, answer: Values | Failure, _: float) -> None:

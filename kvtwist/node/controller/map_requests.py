@@ -116,7 +116,7 @@ class MapRequests:
             member = self._cluster.founded().member(name)
         except KeyError:  # while another one was asked
             raise Unavailable(f"{name} has left the cluster") from None
-        link = self._peers.bulk(member.address)
+        link = self._peers.to(member, is_bulk=True)
         forwarded = arguments | {"forwarded": is_last, "timeout_ms": int(left_seconds * 1000) + 1}
         return await link.call(ChangeMap, forwarded, left_seconds)
 

@@ -10,13 +10,14 @@ from typing import Any
 from twisted.internet.defer import Deferred, DeferredList
 
 from kvtwist.core.address import Address
-from kvtwist.errors import HelloRefused
+from kvtwist.core.cluster.topology import Member
+from kvtwist.errors import HelloRefused, NotSent
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.link import DEFAULT_TIMES, Link
 from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
-from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake
+from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake, shown
 from kvtwist.wire.tls import Tls
 
 
@@ -113,6 +114,23 @@ class Peers:
             link.check()
             if link.handshake is not None:
                 self.on_handshake(link.handshake)
+
+    def to(self, member: Member, is_bulk: bool = False) -> Link:
+        """The connected link whose handshake names *member*.
+
+        :raises NotSent: when there is none. Another member may have taken its address.
+        """
+        link = (self._bulk if is_bulk else self._control).get(member.address)
+        if link is None:
+            why = "no member is there any more"
+        elif link.handshake is None:
+            why = link.trouble or "connection lost"
+        elif leads_to(link, member.name):
+            return link
+        else:
+            why = f"{shown(link.handshake.name)} is there now"
+        text = f"{member.address} cannot be reached: {why}"
+        raise NotSent(text, waiting_for=[member.name], without_address=why)
 
     def bulk(self, address: Address) -> Link:
         """The link to *address* for large messages.

@@ -13,7 +13,7 @@ from twisted.internet.task import LoopingCall
 
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.peers import Peers, leads_to
 
 CHECK_SECONDS: Final = 0.5
 
@@ -48,7 +48,7 @@ class Reachability:
             name, is_silent = member.name, member.name in self._events.silent_members
             if name == self._name:
                 continue
-            if self._peers.control_to(member.address).connection is None:
+            if not leads_to(self._peers.control_to(member.address), name):
                 self._missing.add(name)
                 if name in before and not is_silent:
                     self._events.member_silent(name)

@@ -22,7 +22,7 @@ from kvtwist.core.status.metrics import COUNTER, GAUGE, HISTOGRAM, Labels, Metri
 from kvtwist.daemon.process import process_metrics
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.partitions.status import PartitionFigures
@@ -236,10 +236,7 @@ class NodeMetrics:
             "kvtwist_member_alive",
             GAUGE,
             "Whether this node hears from the member.",
-            {
-                (name,): int(link.connection is not None and is_alive(name))
-                for name, link in links.items()
-            },
+            {(name,): int(leads_to(link, name) and is_alive(name)) for name, link in links.items()},
             ("member",),
         )
         yield Metric(
@@ -249,7 +246,7 @@ class NodeMetrics:
             {
                 (name,): link.round_trip_seconds
                 for name, link in links.items()
-                if link.round_trip_seconds is not None
+                if leads_to(link, name) and link.round_trip_seconds is not None
             },
             ("member",),
         )

@@ -53,9 +53,11 @@ class TunnelEndpoint:
         relay = endpoint(self._dialer, await self._find_relay(), STEP_SECONDS)
         asking = Connection(self._timeouts)
         entrance = _Entrance(asking)
+        began = self._timeouts.seconds()
         await self._secured(relay).connect(OneProtocol(entrance))
+        seconds = STEP_SECONDS + self._timeouts.seconds() - began  # more for a distant relay
         try:
-            answer = await asking.call(Tunnel, {"member": self._member}, STEP_SECONDS)
+            answer = await asking.call(Tunnel, {"member": self._member}, seconds)
             inside = entrance if answer["is_here"] else self._secured(entrance)
             return await inside.connect(factory)
         except Exception:

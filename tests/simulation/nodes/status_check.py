@@ -13,7 +13,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 
-from kvtwist.core.address import Address
+from kvtwist.core.cluster.target import Target, address_of
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.raft import Raft
 from kvtwist.core.status.health import Verdict
 from kvtwist.errors import NotSent
@@ -58,12 +59,16 @@ class StatusCheck:
             if each.is_up and not (each.is_frozen or each.is_stopping or each.error)
         ]
 
-    def _ask(self, address: Address, *request: Any) -> Deferred[Any]:
+    def _ask(self, target: Target, *request: Any) -> Deferred[Any]:
         for machine in self._running():
-            if machine.address == address:
+            if (
+                machine.name == target.name
+                if isinstance(target, Member)
+                else machine.address == target
+            ):
                 node = machine.node
                 return maybeDeferred(asker_of(node).ask, node.cluster.me.address, *request)
-        return fail(NotSent(f"{address} cannot be reached: no answer"))
+        return fail(NotSent(f"{address_of(target)} cannot be reached: no answer"))
 
     def look(self) -> None:
         """Called after each step of time."""

@@ -194,7 +194,9 @@ class RaftTransport:
     def round_trips(self, name: str) -> list[float]:
         """The seconds that the last pings to another member took."""
         peer = self._peers.get(name)
-        return [] if peer is None else [*peer.control.round_trips]
+        if peer is None or (peer.control.connection and not leads_to(peer.control, name)):
+            return []
+        return [*peer.control.round_trips]
 
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
