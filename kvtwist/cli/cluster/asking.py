@@ -50,6 +50,7 @@ class _OutsideSurvey(Survey):
     async def ask_nodes(self, targets: Iterable[Target]) -> None:
         await super().ask_nodes(targets)
         failed = {address_of(at) for at, each in self.answers.items() if isinstance(each, str)}
+        failed -= {*map(address_of, self.answered())}
         votes = self._client._kv.links.other_clusters()
         self.foreign = {each.address: each for each in votes if each.address in failed}
 
