@@ -104,18 +104,18 @@ class TransferCase(BackupCase):
         return [self.backups(number).open_count for number in (1, 2, 3)]
 
     def slow_down(self, command, seconds):
-        """Delay the requests of the backup, for *seconds(address)* each."""
+        """Delay the requests of the backup, for *seconds(member)* each."""
         ask = self.client.ask
 
-        def slowly(address, asked, *rest):
+        def slowly(member, asked, *rest):
             if asked is not command:
-                return ask(address, asked, *rest)
-            return deferLater(self.reactor, seconds(address), ask, address, asked, *rest)
+                return ask(member, asked, *rest)
+            return deferLater(self.reactor, seconds(member), ask, member, asked, *rest)
 
         self.patch(self.client, "ask", slowly)
 
     def stagger_pins(self):
-        self.slow_down(commands.PinBackup, lambda address: 0.1 * int(address.host[-1]))
+        self.slow_down(commands.PinBackup, lambda member: 0.1 * int(member.address.host[-1]))
 
     def ignore_pauses(self):
         self.patch(Coordinator, "check_not_paused", lambda _: None)
