@@ -15,5 +15,5 @@ def transit_seconds(*links: Link) -> float:
 
     The fastest recent ping counts, so a node that stalls does not seem distant.
     """
-    trips = (min(each.round_trips, default=each.hello_seconds) for each in links)
+    trips = (each.idle_round_trip() for each in links)
     return ROUND_TRIPS * max(trips, default=0.0)

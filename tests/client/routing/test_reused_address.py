@@ -34,7 +34,7 @@ def reuse(cluster):
 
 
 class ColumnTests(SynchronousTestCase):
-    seed = test_table.TableTests.seed
+    seed, seconds_max, may_fail = test_table.TableTests.seed, test_table.SECONDS_MAX, ()
     assert_all_go_on = test_table.TableTests.assert_all_go_on
 
     def test_reused_address(self):
