@@ -24,6 +24,7 @@ from collections.abc import (
     Sequence,
 )
 from functools import partial
+from math import inf
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred, fail, gatherResults
@@ -355,12 +356,15 @@ class KV(View):
     async def probe(
         self, target: Target, command: type[amp.Command], arguments: Values, seconds: float
     ) -> Values:
-        """Send *command* once to a node that may be frozen, and has *seconds* for its own work."""
-        return await self.ask(target, command, arguments, await self.prepare_probe(target, seconds))
+        """Send *command* once to a node that may be frozen. Dial and answer get *seconds* each."""
+        seconds = await self.prepare_probe(target, seconds, dial_seconds=seconds)
+        return await self.ask(target, command, arguments, seconds)
 
-    async def prepare_probe(self, target: Target, seconds: float) -> float:
+    async def prepare_probe(
+        self, target: Target, seconds: float, dial_seconds: float = inf
+    ) -> float:
         """Connect within the client's timeout. Returns *seconds* plus the transit time."""
-        route = await self.calls.connect(target, max(seconds, self.timeout_seconds))
+        route = await self.calls.connect(target, max(seconds, self.timeout_seconds), dial_seconds)
         return seconds + transit_seconds(route.link)
 
     async def ask_leader(

@@ -16,7 +16,7 @@ from tests.cluster import CLIENT_IP, ip_of
 
 
 class DistantTests(ReachCase):
-    round_trip_seconds = 0.2
+    round_trip_seconds = 0.3
 
     def setUp(self):
         super().setUp()
@@ -52,7 +52,8 @@ class DistantTests(ReachCase):
 
     def test_calls(self):
         address = self.cluster.addresses[0]
-        self.result(self.client(1).status(address))
+        if self.round_trip_seconds < 0.5:  # its limit for TCP
+            self.result(self.client(1).status(address))
         self.result(self.client(1).ask(address, commands.Ping, {}))
         client = self.client(1)
         answers = self.result(ask_members(client, self.result(client.topology()).members))
