@@ -117,8 +117,13 @@ class EventReader:
 
     def _check_name(self, node: _Node, name: str) -> None:
         """:raises ValueError: when the events of *name* are not for *node* to read."""
-        members = {each.name for each in self._following if isinstance(each.target, Member)}
-        if name != node.name if isinstance(node.target, Member) else name in members:
+        if isinstance(node.target, Member):
+            is_other = name != node.name
+        else:  # the reader of that member gets them
+            is_other = any(
+                isinstance(each.target, Member) and each.name == name for each in self._following
+            )
+        if is_other:
             raise ValueError(f"{name} is there now")
         node.name = name
 
