@@ -11,13 +11,14 @@ it, so the calls get the results that they would get one after the other.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
    one that does not join the calls that wait sends them first.
 5. **A call's own keys fail no other call.** A commit whose calls have different ones is a
-   `SingleAttempt`. If that is aborted, the calls whose own keys are locked or down are sent alone,
-   and the others queue again. After `ABORTS_MAX` aborts with another cause, calls share an ordinary
+   `SingleAttempt`. If that is aborted, the calls whose own keys are locked are sent alone, and the
+   others queue again. After `ABORTS_MAX` aborts that no own key explains, calls share an ordinary
    commit, and also its error.
-6. **An outage delays only the first commits.** A call is sent alone if it has an own key in a
-   partition that is down (`kvtwist.kv.sending.outages`).
+6. **An outage delays only the first commits.** Calls with an own key in a partition that is down
+   (`kvtwist.kv.sending.outages`) move to a separate queue. They still share with each other,
+   because the partition may be back, and separate commits would then run out of time.
 
-Rule 4 does not hold for calls that are sent alone or sent again.
+Rule 4 does not hold for calls that move to a separate queue, or are sent again.
 """
 
 from __future__ import annotations
@@ -57,11 +58,16 @@ Send: TypeAlias = Callable[[bytes, Sequence[Operation], float | None, bool], Def
 
 
 class _Queue(NamedTuple):
-    """What the calls of a shared commit have in common. *step* is that of their deadlines."""
+    """What the calls of a shared commit have in common.
+
+    :ivar step: that of their deadlines.
+    :ivar down: the partitions of their own keys that have seemed to be down.
+    """
 
     keys: frozenset[bytes]
     home: bytes
     step: float
+    down: frozenset[int] = frozenset()
 
 
 class _Call(Call):
@@ -72,7 +78,7 @@ class _Call(Call):
     )
     has_waited = is_split = has_met_lock = False
     aborts = 0
-    common_keys: frozenset[bytes]
+    queue: _Queue
     own_keys: frozenset[bytes]
     _request: Deferred[Any] | None = None
 
@@ -151,23 +157,23 @@ class HotTransactions(GroupCommit[_Call]):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)
             call.keys, call.all_keys, call.own_keys = [queue], [queue.home], keys - queue.keys
-            call.common_keys, trace.key = queue.keys, queue.home
+            call.queue, trace.key = queue, queue.home
             self.send_waiting(keys, but=queue)
             self._queue_of |= dict.fromkeys(keys, queue)
+            self._separate_if_down(call)
             return self.run(call).addBoth(self._ended, keys)
         if self._queue_of:
             self.send_waiting(keys)
         return send(trace.key, operations, None, False).addBoth(self._ended, keys)
 
-    def enter(self, call: _Call) -> None:
-        if self._has_dead_key(call):
-            call.send_alone()
-        else:
-            super().enter(call)
-
-    def _has_dead_key(self, call: _Call) -> bool:
-        own = call.own_keys
-        return bool(own) and self._outages.find_down(own, beside=call.common_keys) is not None
+    def _separate_if_down(self, call: _Call) -> bool:
+        """Apply rule 6 to a *call* that is not queued, and return whether its queue has changed."""
+        queue, own = call.queue, call.own_keys
+        if not own or (down := self._outages.find_down(own, beside=queue.keys)) <= queue.down:
+            return False
+        call.queue = queue._replace(down=queue.down | down)
+        call.keys = [call.queue]
+        return True
 
     def _queue_for(self, call: _Call, hot: frozenset[bytes]) -> _Queue:
         """Choose the queue. A key that only some calls have, like a customer's, counts as own."""
@@ -291,13 +297,12 @@ class HotTransactions(GroupCommit[_Call]):
                 each.end(failure)
 
     def _retry_aborted(self, batch: Batch[_Call], calls: list[_Call], locked: set[bytes]) -> None:
-        """Queue *calls* again, but send those alone whose own keys are *locked* or down."""
-        alone, sharing = list[_Call](), list[_Call]()
-        for each in calls:
-            is_cause = each.own_keys & locked or self._has_dead_key(each)
-            (alone if is_cause else sharing).append(each)
+        """Queue *calls* again, but send those alone whose own keys are *locked*."""
+        alone = [each for each in calls if each.own_keys & locked]
+        sharing = [each for each in calls if not each.own_keys & locked]
+        separated = [*filter(self._separate_if_down, sharing)]
         for each in sharing:
-            each.aborts += not alone
+            each.aborts += not (alone or separated)
             each.has_met_lock |= bool(locked)
         self.put_back(sharing)
         self.release(batch)

@@ -129,4 +129,4 @@ class WrongHintTests(DeadKeyCase):
 
     def test_a_late_vote_opens_no_further_window_in_an_overload(self):
         self.patch(Link, "is_busy", True)
-        self.assertIsNone(self.outages.find_down([self.b.encode()], beside=[self.a.encode()]))
+        self.assertFalse(self.outages.find_down([self.b.encode()], beside=[self.a.encode()]))

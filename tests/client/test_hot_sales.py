@@ -371,7 +371,7 @@ class OutageTests(SaleCase):
         self.assert_sold(calls)
         self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], self.resent_after_a_stall))
 
-    def test_calls_go_alone_at_once_when_the_outage_is_known(self):
+    def test_calls_are_separated_at_once_when_the_outage_is_known(self):
         self.get(self.c)
         self.cluster.crash(3)
         self.assert_sold(self.sell_with_dead(4, [2]), {2: Unavailable})
@@ -380,6 +380,15 @@ class OutageTests(SaleCase):
         self.cluster.run(0.2)
         self.assertEqual([at for at, each in enumerate(calls) if not each.called], [3])
         self.assert_sold(calls, {3: Unavailable})
+
+    def test_a_burst_just_after_an_outage_shares(self):
+        """The partition still counts as down. Separately, many calls would run out of time."""
+        self.cluster.crash(3)
+        self.assertIs(self.result(self.sell(self.order(self.c), 1)), Unavailable)
+        self.restart(3)
+        self.cluster.run(2)
+        self.assertTrue(self.client._kv.runner.outages.reported())
+        self.assert_sold([self.sell(self.order(self.c), 1) for _ in range(128)])
 
     def test_a_stalled_disk_fails_only_its_own_calls(self):
         self.cluster.disks[3].quality = DiskQuality(sync_seconds=60)

@@ -78,5 +78,5 @@ class BlockedTransactions:
         return bool(self._pending)
 
     def _window_for(self, request: Request) -> Window | None:
-        number = self._outages.find_down(request.all_keys, beside=[request.key])
-        return None if number is None else self._windows.by_kind[BLOCKED][number]
+        down = self._outages.find_down(request.all_keys, beside=[request.key])
+        return self._windows.by_kind[BLOCKED][min(down)] if down else None

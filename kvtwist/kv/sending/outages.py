@@ -37,18 +37,21 @@ class Outages:
         lost = self.lost_members()
         return bool(lost) and bool(self._without_quorum(numbers, lost))
 
-    def find_down(self, keys: Iterable[bytes], beside: Iterable[bytes]) -> int | None:
-        """Return a partition of *keys* that is down, unless a key in *beside* is as badly off."""
+    def find_down(self, keys: Iterable[bytes], beside: Iterable[bytes]) -> set[int]:
+        """Return the partitions of *keys* that are down, or none if one of *beside* is down too.
+
+        Reports count only if the client reaches a majority in all these partitions.
+        """
         lost, reported = self.lost_members(), self.reported()
         if not (lost or reported) or not self._leaders.partitions:
-            return None
+            return set()
         numbers, others = self._numbers(keys), self._numbers(beside)
         for down in (self._without_quorum(numbers | others, lost), reported):
             if down & others:
-                return None
+                return set()
             if down & numbers:
-                return min(down & numbers)
-        return None
+                return down & numbers
+        return set()
 
     def blocks(self, request: Request) -> bool:
         """Whether *request* would wait for a partition, and so hardly load its node."""
