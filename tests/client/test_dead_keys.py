@@ -97,6 +97,14 @@ class BystanderTests(DeadKeyCase):
         held = self.result(self.client.lock(f"{self.dead[0]} lock", ttl_seconds=600).take())
         self.assert_puts_pass(lambda: self.timed(self.client.put(self.a, "", held=held)))
 
+    def test_puts_beside_steps_of_jobs(self):
+        queue = self.client.queue(self.b.strip("{}"))
+        for each in [queue.put("") for _ in range(40)]:
+            self.result(each)
+        jobs = [self.result(queue.take().take()) for _ in range(40)]
+        step = Increment(self.a), Put(self.dead[0], "")
+        self.assert_puts_pass(lambda: self.timed(jobs.pop().done(*step)))
+
     def test_shared_sales_during_the_outage(self):
         self.cut_power()
         self.cluster.run(8)
