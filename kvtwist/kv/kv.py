@@ -24,7 +24,6 @@ from collections.abc import (
     Sequence,
 )
 from functools import partial
-from math import inf
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred, fail, gatherResults
@@ -357,14 +356,14 @@ class KV(View):
         self, target: Target, command: type[amp.Command], arguments: Values, seconds: float
     ) -> Values:
         """Send *command* once to a node that may be frozen. Dial and answer get *seconds* each."""
-        seconds = await self.prepare_probe(target, seconds, dial_seconds=seconds)
-        return await self.ask(target, command, arguments, seconds)
+        route = await self.calls.connect(target, max(seconds, self.timeout_seconds), seconds)
+        return await self.ask(target, command, arguments, seconds + transit_seconds(route.link))
 
-    async def prepare_probe(
-        self, target: Target, seconds: float, dial_seconds: float = inf
-    ) -> float:
+    async def prepare_probe(self, target: Target, seconds: float) -> float:
         """Connect within the client's timeout. Returns *seconds* plus the transit time."""
-        route = await self.calls.connect(target, max(seconds, self.timeout_seconds), dial_seconds)
+        route = await self.calls.connect(
+            target, max(seconds, self.timeout_seconds), is_patient=True
+        )
         return seconds + transit_seconds(route.link)
 
     async def ask_leader(

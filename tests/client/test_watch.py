@@ -389,7 +389,7 @@ class FailureTests(WatchCase):
         def crash(follower):
             asked.append(follower)
             if len(asked) == 3:
-                self.cluster.crash(numbers[follower])
+                self.cluster.crash(numbers[follower.address])
 
         self.catch_up_from_a_follower(crash)
         self.assertEqual(len({*filter(None, asked)}), 2)

@@ -7,6 +7,7 @@ RENAMES = (
     (r"\.detour\.reset\(", ".detour.stop("),
     # Stubs of `ask` get routes and members in the place of addresses.
     (r"(calls\.ask = lambda .* asked\.append\(address)", r"\1.address"),
+    (r"(numbers\[follower)", r"\1.address"),
     (r"(PinBackup, lambda .* int\(address)", r"\1.address"),
 )
 """Pairs of a regular expression and its replacement."""

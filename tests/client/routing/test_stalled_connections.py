@@ -45,12 +45,19 @@ class PlainTests(ReachCase):
         self.assert_fails_soon(client.status(self.address))
 
     def test_reports(self):
-        for size in (1, 2):
-            survey = survey_of(self.start(size)())
-            asking = Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses))
-            self.cluster.run(SECONDS_MAX)
-            self.successResultOf(asking)
-            self.assertEqual(len(survey.answered()), size - 1)
+        survey = survey_of(self.start(2)())
+        asking = Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses))
+        self.cluster.run(SECONDS_MAX)
+        self.successResultOf(asking)
+        self.assertEqual(len(survey.answered()), 1)
+
+    def test_a_report_waits_for_its_first_connection(self):
+        survey = survey_of(self.start()())
+        asking = Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses))
+        self.cluster.run(0.9)
+        self.network.host(ip_of(1)).thaw()
+        self.result(asking)
+        self.assertEqual(len(survey.answered()), 1)
 
 
 class SecureTests(PlainTests):
