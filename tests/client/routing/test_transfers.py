@@ -95,6 +95,13 @@ class TransferTests(DurableCase):
         self.slow_down(1)
         self.assert_each_travels_once(self.client.with_timeout(25))
 
+    def test_the_shortest_ttl(self):
+        lock = self.client.lock("{big}lock", ttl_seconds=1, on_lost=self.note_loss)
+        self.held.append(self.result(lock.take()))
+        self.slow_down(10)
+        self.get("big")
+        self.assertEqual(self.losses, [])
+
     def test_many_downloads_at_once(self):
         self.slow_down(10)
         self.result(gatherResults([self.client.with_timeout(60).get("big") for _ in range(12)]))
