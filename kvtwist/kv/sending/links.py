@@ -205,7 +205,7 @@ class Links:
             write_batch=self._write_batch,
             tls=self._tls,
             on_ping=self._pinged,
-            on_silence=lambda link: self.check_calls(link),
+            on_silence=self._went_silent,
             schedule=PingsOnDemand,
             **options,
         )
@@ -277,6 +277,12 @@ class Links:
             is_spare = theirs is not None and theirs.name in reached and link not in used
             if is_spare and route.member and is_name(route.address.host):
                 link.disconnect("its name has led to another member")
+
+    def _went_silent(self, link: Link) -> None:
+        """A NAT forgets all connections together, so do not wait until a retry meets the next."""
+        for each in self._links.values():
+            each.is_in_doubt = True
+        self.check_calls(link)
 
     def _pinged(self, link: Link) -> None:
         """*link* may have become quiet, or be heard again."""
