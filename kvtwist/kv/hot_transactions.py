@@ -60,7 +60,7 @@ Send: TypeAlias = Callable[[bytes, Sequence[Operation], float | None, bool], Def
 class _Queue(NamedTuple):
     """What the calls of a shared commit have in common.
 
-    :ivar step: that of their deadlines.
+    :ivar step: the interval of `DEADLINE_STEP_SECONDS` that contains their deadlines.
     :ivar down: the partitions of their own keys that have seemed to be down.
     """
 

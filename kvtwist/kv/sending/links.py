@@ -279,7 +279,7 @@ class Links:
                 link.disconnect("its name has led to another member")
 
     def _went_silent(self, link: Link) -> None:
-        """A NAT forgets all connections together, so do not wait until a retry meets the next."""
+        """Ping the other connections too, because a NAT forgets them all at once."""
         for each in self._links.values():
             each.is_in_doubt = True
         self.check_calls(link)
