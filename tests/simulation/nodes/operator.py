@@ -52,7 +52,7 @@ class Operator:
         self._later = later
         self._members_changed = members_changed
         self._tasks = 0
-        self._other_disks: dict[str, Disk] = {}
+        self._other_disks: dict[str, list[Disk]] = {}
         for machine in machines:
             machine.on_end = self._has_ended
 
@@ -146,7 +146,7 @@ class Operator:
             self._note("old disk", machine.name)
             self._inspector.will_lose(machine.name)
             machine.crash("power")
-            self._other_disks[machine.name] = machine.disk
+            self._other_disks.setdefault(machine.name, []).append(machine.disk)
             self._insert(machine, disk)
             machine.start()
 
@@ -172,7 +172,7 @@ class Operator:
         return (
             self._state(machine) == ACTIVE
             and not machine.is_spare
-            and machine.name not in self._other_disks
+            and not self._other_disks.get(machine.name)
             and self._inspector.ledger.map_on_disk(machine.name) is not None
             and self._inspector.can_lose(machine.name, for_good=True)
         )
@@ -349,14 +349,14 @@ class Operator:
             self._inspector.wrong("nodes_do_not_give_up", what)
         if "leave out --replace" in str(error):  # the member has left in the meantime
             machine.config = replace(machine.config, replace=False)
-        if machine.name in self._other_disks:
+        if self._other_disks.get(machine.name):
             self._network.clock.after(0.0, self._exchange, machine)
         elif cluster.saved is not None or "removed or replaced" in str(error):
             machine.is_spare = True
             self._members_changed()
 
     def _exchange(self, machine: SupervisedMachine) -> None:
-        """The cluster does not accept the disk of a machine any more. Insert the other one."""
+        """The cluster does not accept the disk of a machine any more. Insert another one."""
         machine.crash("killed")
-        self._insert(machine, self._other_disks.pop(machine.name))
+        self._insert(machine, self._other_disks[machine.name].pop())
         machine.start()
