@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.cli.cluster.asking import probe
+from kvtwist.cli.probe import probe
 from kvtwist.client import Client
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.meta import decode

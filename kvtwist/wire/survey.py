@@ -2,7 +2,7 @@
 
 A node that does not answer within `ASK_SECONDS` is silent, and the reason is recorded. There are no
 retries, so ``kvcli status`` is equally fast when the cluster is down. ``kvcli`` adds the time for
-connections and for the network (`kvtwist.cli.cluster.asking.probe`).
+connections and for the network (`kvtwist.cli.probe`).
 """
 
 from __future__ import annotations

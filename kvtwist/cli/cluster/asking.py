@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
+from kvtwist.cli.probe import probe
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import disagreement, majority
@@ -17,15 +18,6 @@ from kvtwist.kv.sending.cluster_choice import ambiguous
 from kvtwist.kv.sending.route import Mute
 from kvtwist.wire.connection.connection import Arguments
 from kvtwist.wire.survey import Survey
-
-
-def probe(
-    client: Client, target: Target, command: type[amp.Command], arguments: Arguments, seconds: float
-) -> Deferred[Arguments]:
-    """Ask a node that may be frozen. It has *seconds* for its own work. The way to it has the
-    client's timeout, so that a slow network does not look like an outage."""
-    ready = Deferred.fromCoroutine(client._kv.prepare_probe(target, seconds))
-    return ready.addCallback(lambda timeout: client.ask(target, command, arguments, timeout))
 
 
 class _OutsideSurvey(Survey):

@@ -9,9 +9,10 @@ from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.asking import probe, survey_of
+from kvtwist.cli.cluster.asking import survey_of
 from kvtwist.cli.cluster.ring import no_cluster
 from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.probe import probe
 from kvtwist.cli.show import Printer
 from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses

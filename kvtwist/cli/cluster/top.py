@@ -9,10 +9,11 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.asking import probe, survey_of
+from kvtwist.cli.cluster.asking import survey_of
 from kvtwist.cli.cluster.ring import no_cluster
 from kvtwist.cli.cluster.top_output import View, show
 from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.probe import probe
 from kvtwist.cli.show import Printer
 from kvtwist.client import Client
 from kvtwist.concurrency.gather import all_of

@@ -15,7 +15,6 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from kvtwist import __version__
-from kvtwist.cli.cluster.asking import probe
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
 from kvtwist.cli.files.backup_cut import Cut, unreadable
 from kvtwist.cli.files.backup_input import STANDARD_STREAM
@@ -24,6 +23,7 @@ from kvtwist.cli.files.backup_series import Series
 from kvtwist.cli.files.backup_source import require_one_cluster
 from kvtwist.cli.files.check import utc_time
 from kvtwist.cli.policies import ask_members, latest_policy
+from kvtwist.cli.probe import probe
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
 from kvtwist.cli.show import Printer, counted

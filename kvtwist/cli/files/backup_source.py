@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from kvtwist.cli.cluster.asking import probe
+from kvtwist.cli.probe import probe
 from kvtwist.client import Client
 from kvtwist.core.cluster.cluster_ids import disagreement
 from kvtwist.core.status.conflicts import duplicate_members
