@@ -260,11 +260,15 @@ class Links:
             if key not in self._members and (route.is_down or route.link is not route.direct):
                 self._routes.pop(key, route).stop()
         used = {*self.named, *(each.address for each in self._routes.values())}
+        unused = []
         for address, route in [*self._anonymous.items()]:
             if route.is_down and address not in used and not self._members_at(address):
                 self._last_seen.pop(address, None)
-                self._links.pop(address).stop()
-                self._anonymous.pop(address).stop()
+                del self._links[address], self._anonymous[address]
+                unused.append(route)
+        for route in unused:  # only now, because the callers that this wakes may dial again
+            route.direct.stop()
+            route.stop()
 
     def redial_misled(self) -> None:
         """Look a member's host name up again if it has led to another member: DNS may have lagged.

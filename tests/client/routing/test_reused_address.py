@@ -10,6 +10,7 @@ from kvtwist.cli.cluster.events import events
 from kvtwist.cli.cluster.top import top
 from kvtwist.cli.cluster.top_output import View
 from kvtwist.cli.show import Printer
+from kvtwist.core.address import Address
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import NotSent
@@ -66,6 +67,17 @@ class ReportTests(ReachCase):
             self.assertEqual(nodes, [("node-1", True), ("node-2", True), ("node-3", False)])
             self.assertEqual(survey.silent(), {"node-3": "node-2 is there now"})
             self.assertEqual(survey._connected(), set())
+
+    def test_a_caller_that_wakes_while_its_link_is_dropped(self):
+        """Seed 583920463 of the simulator: each later ``ask`` there raised `KeyError`."""
+        self.result(self.client.topology())
+        links, nowhere = self.client._kv.links, Address(self.cluster.addresses[0].host, 9)
+        self.assertRaises(NotSent, self.result, self.client.ask(nowhere, commands.Ping, {}))
+        link = links.link_to(nowhere)
+        stop = link.stop  # during a lookup of its name, that wakes the callers
+        self.patch(link, "stop", lambda: (stop(), links.to(nowhere)))
+        links.drop_unused()
+        self.assertRaises(NotSent, self.result, self.client.ask(nowhere, commands.Ping, {}))
 
     def test_top(self):
         console = Console(self)
