@@ -1,7 +1,9 @@
 """Counts the Python bytecodes of a call, in a client and three simulated nodes.
 
-The counts are the same on each run and machine, for one version of Python. They include Twisted and
-the nodes' background work during the call. They leave out the simulator, and all that runs in C.
+The counts are the same on each run and machine, for one version of Python. They include Twisted,
+and the second after the calls, in which followers apply and all nodes save. They leave out the work
+of an equally long idle time, the simulator, and all that runs in C. The rows that measure one
+second include the idle work.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -26,6 +29,8 @@ CALLS = 100
 LISTED_KEYS = 100
 READ_KEYS = 10
 VALUE = b"v" * 100
+APPLY_SECONDS = 1.0
+ROWS_OF_A_SECOND = ("idle second", "10 gets/s")
 ROWS = (
     "put",
     "get",
@@ -34,10 +39,16 @@ ROWS = (
     "atomic read",
     "first listing",
     "repeated listing",
-    "idle second",
-    "10 gets/s",
+    *ROWS_OF_A_SECOND,
     "drained job",
 )
+
+
+def is_simulator(frame: FrameType) -> bool:
+    """Return whether *frame* belongs to the simulator, whose disks use `SortedMap`."""
+    while frame.f_code.co_filename.endswith("sorted_map.py") and frame.f_back:
+        frame = frame.f_back
+    return "kvtwist/testing/" in frame.f_code.co_filename
 
 
 def counted(run: Callable[[], object]) -> Counter[str]:
@@ -46,7 +57,7 @@ def counted(run: Callable[[], object]) -> Counter[str]:
 
     def enter(frame: FrameType, *_: object) -> Any:
         file = frame.f_code.co_filename
-        if "kvtwist/testing/" in file or file == __file__:
+        if is_simulator(frame) or file == __file__:
             return None
         name = f"{Path(file).stem}.{frame.f_code.co_qualname}"
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
@@ -62,6 +73,16 @@ def counted(run: Callable[[], object]) -> Counter[str]:
         run()
     finally:
         sys.settrace(None)
+    return counts
+
+
+def counted_until_saved(cluster: Any, run: Callable[[], object]) -> Counter[str]:
+    """Count *run* and the work that it leaves to the nodes, without their idle work."""
+    cluster.advance(APPLY_SECONDS)
+    began = cluster.reactor.seconds()
+    counts = counted(lambda: (run(), cluster.advance(APPLY_SECONDS)))
+    seconds = cluster.reactor.seconds() - began
+    counts.subtract(counted(lambda: cluster.advance(seconds)))
     return counts
 
 
@@ -120,7 +141,8 @@ def measure(layout: str, rows: list[str], profile_lines: int, in_flight: int) ->
     def cost(row: str) -> float:
         cluster.advance(5)
         cluster.run(repeat(row, 0))  # a warm-up, on other keys
-        counts = counted(lambda: cluster.run(repeat(row, 1)))
+        count_of = counted if row in ROWS_OF_A_SECOND else partial(counted_until_saved, cluster)
+        counts = count_of(lambda: cluster.run(repeat(row, 1)))
         results = calls[row][1] / calls[row][2]
         for name, count in counts.most_common(profile_lines):
             print(f"{count / results:10.0f}  {name}", file=sys.stderr)

@@ -67,7 +67,10 @@ ROWS = CORE | {
     "sale-64": Row("sale", 64),
     "hot-blocking": Row("hot", 1, clients=16),
     "read-64": Row("read", 64),
+    "many-64": Row("many", 64),
     "scan-8": Row("scan", 8),
+    "lock-64": Row("lock", 64),
+    "job-8": Row("job", 8),
 }
 LAYOUT_ROWS = ("put-1", "put-64", "get-64", "blocking", "across-64", "sale-64", "read-64", "scan-8")
 

@@ -7,7 +7,10 @@ gets), or ``fill``, which puts every key once. A get that finds no value fails.
 Three more put two keys atomically: ``batch`` and ``local`` (a transaction) with one hash tag, and
 ``across`` in two partitions. ``hot`` is ``across`` with the same two keys each time. ``sale`` is
 ``hot`` with a third, random key: it only puts, because etcd has no increment. For etcd, all are one
-``Txn``. ``read`` gets ten keys atomically, and ``scan`` lists 100.
+``Txn``. ``read`` gets ten keys atomically, and ``scan`` lists 100. ``many`` is ``get_many`` of ten
+keys, which for etcd is ``read``. ``lock`` takes a free lock and releases it; etcd's locks share one
+lease. ``job`` adds, takes and finishes a job. etcd has no queue, so it makes only the three writes
+that any queue needs: a put, a conditional claim, and a delete.
 
 Only for nodes: ``shared`` waits until the partitions share a Raft log. ``switch`` changes to the
 other layout, and puts until SECONDS after that is done.

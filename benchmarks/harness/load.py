@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import cycle, takewhile
 from random import random, sample
 from typing import Any
 
@@ -100,6 +100,37 @@ async def switch(reactor: Any, client: Client, keys: int, question: str) -> dict
     return await putting
 
 
+def compound_calls(
+    client: Client, keys: int, value: bytes
+) -> dict[str, Callable[[int], Awaitable[object]]]:
+    """Return the calls that read many keys or need several requests, by their operation."""
+    lock_numbers, queue = cycle(range(keys)), client.queue("jobs")
+
+    async def listing(number: int) -> object:
+        prefix = (KEY_FORMAT % number)[:-2]
+        return len([item async for item in client.scan(prefix)]) == 100 or None
+
+    async def read(_: int) -> object:
+        numbers = sample(range(keys), KEYS_PER_READ)
+        return all(await client.transaction(*(Get(KEY_FORMAT % each) for each in numbers))) or None
+
+    async def many(_: int) -> object:
+        numbers = sample(range(keys), KEYS_PER_READ)
+        found = await client.get_many([KEY_FORMAT % each for each in numbers])
+        return all(found.values()) or None
+
+    async def lock(_: int) -> object:
+        async with client.lock(f"lock:{next(lock_numbers)}"):
+            return True
+
+    async def job(_: int) -> object:
+        await queue.put(value)
+        await (await queue.take()).done()
+        return True
+
+    return {"read": read, "scan": listing, "many": many, "lock": lock, "job": job}
+
+
 async def answer(
     client: Client, keys: int, ttl_seconds: float | None, question: str
 ) -> dict[str, object]:
@@ -112,18 +143,9 @@ async def answer(
         values = {KEY_FORMAT % number: value for number in numbers}
         return put_all(client, values, is_gateway, ttl_seconds)
 
-    async def listing(number: int) -> object:
-        prefix = (KEY_FORMAT % number)[:-2]
-        return len([item async for item in client.scan(prefix)]) == 100 or None
-
-    async def read(_: int) -> object:
-        numbers = sample(range(keys), KEYS_PER_READ)
-        return all(await client.transaction(*(Get(KEY_FORMAT % each) for each in numbers))) or None
-
-    if operation == "read":
-        return await measure(read, random_numbers(keys, float(seconds)), int(in_flight))
-    if operation == "scan":
-        return await measure(listing, random_numbers(keys, float(seconds)), int(in_flight))
+    calls = compound_calls(client, keys, value)
+    if operation in calls:
+        return await measure(calls[operation], random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "fill":
         is_gateway = bool((await client.topology()).engine)
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))

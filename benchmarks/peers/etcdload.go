@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.uber.org/zap"
 )
 
@@ -99,7 +100,11 @@ func main() {
 			next = during(seconds, pairs(client, 2, value))
 		case "sale":
 			next = during(seconds, sales(client, keys, value))
-		case "read":
+		case "lock":
+			next = during(seconds, locks(client, keys))
+		case "job":
+			next = during(seconds, jobs(client, value))
+		case "read", "many":
 			next = during(seconds, reads(client, keys))
 		case "scan":
 			next = during(seconds, scans(client, keys))
@@ -222,6 +227,37 @@ func scans(client *clientv3.Client, keys int) call {
 		if err == nil && len(answer.Kvs) != keysPerScan {
 			return errors.New("a key has no value")
 		}
+		return err
+	}
+}
+
+// locks takes and releases one lock after the other, all with the same lease.
+func locks(client *clientv3.Client, keys int) call {
+	session, err := concurrency.NewSession(client)
+	check(err)
+	var taken int64
+	return func(within context.Context) error {
+		name := fmt.Sprintf("lock:%d", atomic.AddInt64(&taken, 1)%int64(keys))
+		mutex := concurrency.NewMutex(session, name)
+		if err := mutex.Lock(within); err != nil {
+			return err
+		}
+		return mutex.Unlock(within)
+	}
+}
+
+// jobs puts a key, claims it with a condition, and deletes it.
+func jobs(client *clientv3.Client, value string) call {
+	return func(within context.Context) error {
+		name := fmt.Sprintf("job:%d", rand.Int63())
+		if _, err := client.Put(within, name, value); err != nil {
+			return err
+		}
+		isFree := clientv3.Compare(clientv3.Version(name), "=", 1)
+		if _, err := client.Txn(within).If(isFree).Then(clientv3.OpPut(name, value)).Commit(); err != nil {
+			return err
+		}
+		_, err := client.Delete(within, name)
 		return err
 	}
 }
