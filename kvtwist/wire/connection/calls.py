@@ -123,6 +123,10 @@ class CallsInFlight:
     def is_empty(self) -> bool:
         return not self._calls
 
+    def count(self) -> int:
+        """Return the number of calls in flight, including those in an open batch."""
+        return len(self._calls)
+
     def all(self) -> list[Call]:
         return [*self._calls.values()]
 

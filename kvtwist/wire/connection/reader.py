@@ -30,6 +30,8 @@ from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
 INVALID_BOXES_MAX: Final = 100
 """How many useless boxes a connection may have: boxes that are neither a request nor an answer, and
 requests to an end without responders."""
+ANSWERS_LEFT_MIN: Final = 8
+"""Fewer answers are handled too soon to be worth an earlier write, and another round of Raft."""
 
 
 class BoxDispatcher:
@@ -140,7 +142,9 @@ class BoxDispatcher:
             self._box_received(box)
             if self._is_over:
                 return
-            if writer.batched_bytes > BATCH_BYTES_MAX:
+            if writer.batched_bytes > BATCH_BYTES_MAX or (
+                last - at >= ANSWERS_LEFT_MIN and self._leaves_peer_idle()
+            ):
                 writer.flush()
             if queue is not None and at < last and not writer.is_full and queue.is_over():
                 writer.pause_reading()
@@ -148,6 +152,15 @@ class BoxDispatcher:
             if writer.is_full:
                 self._keep_waiting(boxes[at + 1 :])
                 return
+
+    def _leaves_peer_idle(self) -> bool:
+        """Whether the open batch holds back half of this end's calls, and none for other peers.
+
+        If it took them all, the two ends would work by turns instead of at the same time.
+        """
+        writer = self._writer
+        is_half = 2 * writer.batched_count >= self._calls.count()
+        return is_half and not self._has_responders and writer.is_alone_in_batch
 
     def _keep_waiting(self, boxes: list[Box]) -> None:
         if not self._is_over:

@@ -68,6 +68,9 @@ class WriteBatch:
         """Flush *flushable* when the batch closes."""
         self._flushables.append(flushable)
 
+    def has_only(self, flushable: Flushable) -> bool:
+        return all(each is flushable for each in self._flushables)
+
     def close(self) -> None:
         self.is_open = False
         flushables, self._flushables = self._flushables, []

@@ -73,6 +73,15 @@ class ConnectionWriter:
         self.batched_bytes = 0
         return unsent
 
+    @property
+    def batched_count(self) -> int:
+        """The number of boxes that wait for the end of the batch."""
+        return len(self._batched)
+
+    @property
+    def is_alone_in_batch(self) -> bool:
+        return self._write_batch.has_only(self)
+
     def has_room_for(self, answer: bytes | Parts) -> bool:
         """Whether there is room for *answer* if it has to wait."""
         limit, send_queue = self._unread_bytes_max, self.send_queue
