@@ -3,6 +3,7 @@
 The keys come from a generated backup of 64 partitions, which is restored into 16. Values are 100
 random bytes. A scan reads 100 keys. Each figure is of one run.
 
+With --ttl, the restored keys expire in one to two weeks, and each put sets a TTL of two weeks.
 With --engine, a gateway puts the keys, each with a TTL of two weeks.
 """
 
@@ -16,6 +17,7 @@ from collections import abc
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
+from random import randrange
 from time import monotonic
 
 from harness.databases import add_engine_option
@@ -45,14 +47,17 @@ EXPIRY_SECONDS_MAX = 30
 Figures = abc.Generator[tuple[str, float], None, None]
 
 
-def write_backup(path: Path, count: int) -> None:
+def write_backup(path: Path, count: int, has_ttls: bool) -> None:
+    def expiry_ms() -> int:
+        return randrange(500 * LONG_TTL_SECONDS, 1000 * LONG_TTL_SECONDS) if has_ttls else 0
+
     partitions: list[list[bytes]] = [[] for _ in range(PARTITIONS)]
     for key in map(KEY_FORMAT.__mod__, range(count)):
         partitions[partition_of(key, PARTITIONS)].append(key)
     with path.open("wb") as file:
         writer = BackupWriter(file, BackupHeader("0" * 32, PARTITIONS, 3, 64, 1, "0"))
         for number, keys in enumerate(partitions):
-            records = [(key, (os.urandom(VALUE_BYTES), 1, 0)) for key in keys]
+            records = [(key, (os.urandom(VALUE_BYTES), 1, expiry_ms())) for key in keys]
             writer.write(number, 1, Snapshot(StateView(1, 1, 1, 0, [], records)).chunks())
         writer.finish()
 
@@ -108,7 +113,7 @@ def largest_mb(nodes: Nodes) -> float:
 
 def of_nodes(keys: int, options: argparse.Namespace) -> Figures:
     with closing(Nodes(3, (*options.node_option,), sys.executable, False)) as nodes:
-        write_backup(nodes.directory / "given", keys)
+        write_backup(nodes.directory / "given", keys, options.ttl)
         first, *others = (f"restore given --id=node-{n} --partitions=16" for n in (1, 2, 3))
         yield from zip(("restore, s", "its RSS, MB"), kvcli(nodes, first), strict=True)
         kvcli(nodes, *others)
@@ -116,7 +121,10 @@ def of_nodes(keys: int, options: argparse.Namespace) -> Figures:
         yield "directory, MB", sum(each.stat().st_size for each in files) / 1e6
         nodes.found()
         kvcli(nodes, "status --wait")
-        yield from costs(nodes, nodes.load(keys), options.seconds)
+        yield "largest node at start, MB", largest_mb(nodes)
+        ttl = [str(LONG_TTL_SECONDS)] if options.ttl else []
+        load = nodes.generator("load", nodes.peers, str(keys), *ttl)
+        yield from costs(nodes, load, options.seconds)
         yield from zip(("backup, s", "its RSS, MB"), kvcli(nodes, "backup taken"), strict=True)
         yield "largest node, MB", largest_mb(nodes)
         for number in (1, 2, 3):
@@ -156,6 +164,7 @@ def main() -> None:
         help="(1)",
     )
     add("--seconds", type=seconds, default=10.0, metavar="S", help="for each rate (10)")
+    add("--ttl", action="store_true", help="give each key a TTL")
     add("--node-option", action="append", default=[], metavar="FLAG", help="for each node")
     add("--commit", default="", help="with --engine: run the gateways of that commit")
     add_engine_option(parser)

@@ -115,6 +115,14 @@ class Engine(EngineView, Protocol):
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the values in the order of *keys*."""
 
+    def first_keys(
+        self, start: bytes, end: bytes, count: int, tombstones_max: int
+    ) -> tuple[list[bytes], bool]:
+        """Return up to *count* keys of a `scan`, and whether it has reached *end* with fewer.
+
+        :param tombstones_max: it may stop early after so many deleted keys in a row; 0 for never.
+        """
+
     def commit(self, batch: Batch, *, sync: bool) -> None:
         """Apply *batch*. With *sync*, return only when this and all earlier commits are on the
         disk.

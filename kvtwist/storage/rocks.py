@@ -71,6 +71,7 @@ _REWRITTEN = ("rocksdict-config.json", "LOG")
 _FULL = ("No space left on device", "Disk quota exceeded")
 _DAMAGED = ("Corruption",)
 _STALLED = "Write stall"
+_TOO_MANY_TOMBSTONES = "Too many internal keys skipped"
 _ABORTED = "Shutdown in progress"
 _BYTES_PER_SECOND = "rocksdb.actual-delayed-write-rate"
 _BACKGROUND_ERRORS = "rocksdb.background-errors"
@@ -87,9 +88,12 @@ class RocksView:
     current content. An iterator's upper bound is fixed, so there is one for each of *ends*.
 
     :param ends: sorted; ``None`` last, for an iterator without a bound.
+    :param tombstones_max: a scan fails after so many deleted keys in a row; 0 for never.
     """
 
-    def __init__(self, database: Any, directory: Path, ends: Sequence[bytes | None]) -> None:
+    def __init__(
+        self, database: Any, directory: Path, ends: Sequence[bytes | None], tombstones_max: int = 0
+    ) -> None:
         self._directory = directory
         # RocksDB has bare pointers to these bytes.
         self._ends = [end for end in ends if end is not None]
@@ -98,7 +102,9 @@ class RocksView:
         with _translated(directory):
             while not self._iterators:
                 before = database.latest_sequence_number()
-                self._iterators = [database.iter(_read_options(end)) for end in ends]
+                self._iterators = [
+                    database.iter(_read_options(end, tombstones_max)) for end in ends
+                ]
                 if len(ends) > 1 and database.latest_sequence_number() != before:
                     self._iterators = []  # a commit came between two of them
 
@@ -237,6 +243,21 @@ class RocksEngine:
     ) -> Iterator[tuple[bytes, bytes]]:
         return self._new_view([end]).scan(start, end, reverse)
 
+    def first_keys(
+        self, start: bytes, end: bytes, count: int, tombstones_max: int
+    ) -> tuple[list[bytes], bool]:
+        keys: list[bytes] = []
+        try:
+            for key, _ in self._new_view([end], tombstones_max).scan(start, end):
+                keys.append(key)
+                if len(keys) == count:
+                    return keys, False
+        except StoreFailed as error:
+            if _TOO_MANY_TOMBSTONES not in str(error.__cause__):
+                raise
+            return keys, False
+        return keys, True
+
     def commit(self, batch: Batch, *, sync: bool) -> None:
         attempt = 0
         # Write empty batches too. After a failure RocksDB refuses a write, but perhaps not a sync
@@ -300,8 +321,8 @@ class RocksEngine:
     def view(self, *ends: bytes) -> AbstractContextManager[EngineView]:
         return nullcontext(self._new_view([*sorted(ends), None]))
 
-    def _new_view(self, ends: Sequence[bytes | None]) -> RocksView:
-        view = RocksView(self._database, self._directory, ends)
+    def _new_view(self, ends: Sequence[bytes | None], tombstones_max: int = 0) -> RocksView:
+        view = RocksView(self._database, self._directory, ends, tombstones_max)
         self._views.add(view)
         return view
 
@@ -475,13 +496,15 @@ def _writes(batch: Batch) -> Any:
     return writes
 
 
-def _read_options(end: bytes | None) -> Any:
+def _read_options(end: bytes | None, tombstones_max: int) -> Any:
     """Iterators hold the GIL. So they must not step over tombstones beyond *end*, nor delete the
     files that they were the last to use."""
     options = rocksdict.ReadOptions()
     options.set_background_purge_on_iterator_cleanup(True)
     if end is not None:
         options.set_iterate_upper_bound(end)
+    if tombstones_max:
+        options.set_max_skippable_internal_keys(tombstones_max)
     return options
 
 

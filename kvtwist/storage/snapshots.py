@@ -316,6 +316,9 @@ class _WriteOnlyDue:
     def items(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, bool]]:
         raise AssertionError("a snapshot that is being written is not read")
 
+    def horizon_ms(self, start: bytes = b"") -> int | None:
+        return 0
+
 
 # -- after a crash --------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from itertools import islice
 
 from kvtwist.core.state.sorted_map import SortedMap, SortedMapView
 from kvtwist.storage.engine import Batch, EngineView, Kind
@@ -43,6 +44,12 @@ class MemoryEngine:
         self, start: bytes, end: bytes, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         return self._content.freeze().items(start, end, reverse)
+
+    def first_keys(
+        self, start: bytes, end: bytes, count: int, tombstones_max: int
+    ) -> tuple[list[bytes], bool]:
+        keys = [key for key, _ in islice(self.scan(start, end), count)]
+        return keys, len(keys) < count
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
         content = self._content

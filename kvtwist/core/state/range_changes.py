@@ -79,9 +79,12 @@ def _shared_prefix(keys: KeyRange) -> bytes:
 def expiring(
     machine: StateMachine, ranges: Sequence[KeyRange], after_ms: int, until_ms: int
 ) -> list[bytes] | None:
-    """The stored keys that expire in this span of log time; ``None`` if it has too many."""
+    """The stored keys that expire in this span of log time; ``None`` if it has too many, or if some
+    may be only on disk."""
     if after_ms >= until_ms:
         return []
+    if not machine.knows_expiring(after_ms, until_ms):
+        return None
     keys = [*islice(machine.expiring(after_ms, until_ms), EXPIRIES_MAX + 1)]
     return None if len(keys) > EXPIRIES_MAX else [key for key in keys if is_in(ranges, key)]
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.core.state import entries
+from kvtwist.core.state.commands import Expire
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Engine
@@ -29,6 +30,9 @@ def catch_up(states: Sequence[StoredState], engine: Engine, log: Iterable[Entry]
         applied = entry.index
         if entry.kind is EntryKind.DATA:
             command, first = entries.route(entry.data, len(states))
+            while isinstance(command, Expire) and machines[first].lacks_expiries_for(command):
+                records = states[first].records
+                records.add_expiries(records.expiries.begin_read()(engine))
             needed = entries.needed_keys(machines, command, first)
             for position, keys in needed:
                 records = states[position].records

@@ -33,6 +33,7 @@ from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.replication.serving.reads import Reads
 from kvtwist.storage.layout import BASE
 from kvtwist.testing.trace import Trace
+from tests.expiries import index_problem
 from tests.simulation.nodes.layouts import LayoutRules
 from tests.simulation.nodes.ledger import (
     GroupLedger,
@@ -542,6 +543,13 @@ class Inspector:
             self.wrong("same_state_everywhere", f"{name}: group {replica.group} at {index}")
         for each in replica.partitions:
             self.check_cached_ranges(each)
+            self._check_expiries(name, each)
+
+    def _check_expiries(self, name: str, partition: Partition) -> None:
+        records = partition.state.records
+        self.counts["expiry indexes partly on disk"] += records.expiries.horizon_ms() is not None
+        if problem := index_problem(records):
+            self.wrong("expiry_index_is_exact", f"{name}: partition {partition.number}: {problem}")
 
     def check_cached_ranges(self, partition: Partition) -> None:
         """Compare each cached range with the store and the changes that are on their way to it."""

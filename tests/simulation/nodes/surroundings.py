@@ -25,6 +25,7 @@ from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
 from kvtwist.recipes import locks
 from kvtwist.storage import record_cache
+from tests.expiries import draw_pages
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.planting import Patch, instead
 
@@ -83,6 +84,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(multiraft, "SAVE_TICKS", instead(plan.save_ticks))
         patch.replace(backlog, "WRITES_MIN", instead(plan.backlog_writes))
         patch.replace(Names, "_by_loop", instead(WeakKeyDictionary()))  # lookups refer to hosts
+        draw_pages(patch, plan.seed)
         if plan.seed % 4 == 3:  # most writes then wait in front of a shared log
             patch.replace(large_writes, "WAIT_ABOVE_BYTES", instead(0))
             patch.replace(large_writes, "LARGE_BYTES", instead(0))

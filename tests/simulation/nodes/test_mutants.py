@@ -47,6 +47,8 @@ FOUND_BY = {
     ),
     "dropped_before_committed": "node.replication.test_generations.GenerationTests.test_reached",
     "ended_replica_returns": "node.controller.test_moves.EndedReplicaTests.test_a_crash",
+    "expire_ends_at_the_horizon": "storage.test_expiries.ExpiryIndexTests.test_random_steps",
+    "expiry_page_misses_a_commit": "storage.test_expiries.ExpiryIndexTests.test_random_steps",
     "failed_sync_ignored": "storage.test_store.FailureTests.test_a_failed_sync_is_final",
     "fetched_is_never_out_of_date": (
         "storage.test_states.StoredStateTests.test_what_was_fetched_is_forgotten_when_it_is_changed"
@@ -105,6 +107,7 @@ FOUND_BY = {
     "refused_batch_is_not_done": (
         "simulation.nodes.test_accidents.AccidentTests.test_lone_replicas_on_disks_that_fill"
     ),
+    "replaced_expiry_stays": "storage.test_expiries.ExpiryIndexTests.test_random_steps",
     "replaced_identity_accepted": (
         "node.controller.test_membership.LeavingTests.test_a_lost_disk_is_found"
     ),

@@ -27,6 +27,7 @@ from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
 from kvtwist.testing.network import Host, Network, NetworkQuality
+from tests.expiries import draw_pages
 from tests.simulation.planting import Patch, instead, planted
 from tests.simulation.recipes.claims import note_claims
 from tests.simulation.recipes.clocks import promised_delays, step_clocks
@@ -282,6 +283,7 @@ class Simulation(Scenario):
             if error is not None and not is_expected(f"{subject} {news}", error):
                 write(log, subject, news, error)
 
+        draw_pages(patch, self.plan.seed)
         numbers = count()
         for module in (locks, semaphores, taking):
             patch.replace(module, "unique_name", instead(lambda: b"name %016x" % next(numbers)))

@@ -91,7 +91,7 @@ class TransactionSimulation(Simulation):
             states = [
                 p.state for _, each in self._replicas() if each.leads for p in each.partitions
             ]
-            return [k for e in states for k in e.records._expiries if k.startswith(b"bank/")]
+            return [k for e in states for k, held in e.records.items(b"bank/", b"bank0") if held[2]]
 
         if not self._run_until(lambda: not expiring(), RECOVERY_SECONDS):
             raise Violation("keys_are_served_and_expire", f"{expiring()} have not expired")

@@ -16,10 +16,12 @@ class MissingRecords(NamedTuple):
 
     :ivar keys: the records to read, each with the position of its partition in the group.
     :ivar is_state: whether to load all states instead, because a snapshot has replaced them.
+    :ivar expiries_of: the position of a partition that needs the next page of its expiry index.
     """
 
     keys: tuple[tuple[int, bytes], ...] = ()
     is_state: bool = False
+    expiries_of: int | None = None
 
 
 FetchedRecords: TypeAlias = dict[int, dict[bytes, RecordTuple | None]] | list[StoredState]
