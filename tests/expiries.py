@@ -17,8 +17,9 @@ def draw_pages(patch: Patch, seed: int) -> None:
     """Give most seeds so little memory that a few keys reach beyond the horizon."""
     random = Random(f"expiry pages {seed}")
     if random.random() < 0.8:
-        patch.replace(expiries, "PAGE_ENTRIES", instead(random.choice((1, 1, 3))))
-        patch.replace(expiries, "KEPT_ENTRIES", instead(random.choice((0, 0, 2))))
+        page, kept = random.choice(((1, 0), (1, 0), (1, 0), (1, 1), (2, 3)))
+        patch.replace(expiries, "PAGE_ENTRIES", instead(page))
+        patch.replace(expiries, "KEPT_ENTRIES", instead(kept))
         patch.replace(expiries, "SEARCHED_ENTRIES", instead(random.choice((8, 1000))))
 
 

@@ -131,8 +131,7 @@ class ExpiryIndexTests(SynchronousTestCase):
                 replica.restart()
                 self.assertEqual(replica.state.machine.digest(), replica.model.digest())
             except AssertionError as error:
-                error.add_note(f"seed {seed}")
-                raise
+                raise self.failureException(f"seed {seed}") from error
 
     def test_an_offline_replay_reads_pages(self):
         replica = Replica(Random(0))
