@@ -85,6 +85,10 @@ class BenchmarkTests(SynchronousTestCase):
             "failures: 0\n", self.output_of("connections.py burst --clients 3 --timeout 30")
         )
 
+    def test_memory_has_a_column_for_each_node(self) -> None:
+        output = self.output_of("memory.py --nodes 2 --rounds 2")
+        self.assertRegex(output, r"\n +27 +\d+( +[1-9]\d+){2}\n")
+
     def test_the_crowd_counts_the_election_after_a_kill(self) -> None:
         if len(os.sched_getaffinity(0)) < 2:
             self.skipTest("the crowd needs two cores")
