@@ -81,6 +81,7 @@ class Attempt:
             await self._collect_votes()
             answer = await self._decide()
         except KvtwistError as error:
+            error.__traceback__ = None  # its frames refer to it, and to the values
             self._end()
             if self._is_proposed:
                 led.lose_track_of(index)
@@ -103,6 +104,7 @@ class Attempt:
         if self._ticket is not None:
             took_seconds = self._router.seconds() - self._admitted_at
             self._led.gate.leave(self._ticket, took_seconds if self._is_proposed else None)
+            self._ticket = None  # a reference cycle would keep the values in memory
 
     def _go_on(self, error: KvtwistError | None) -> None:
         """End the wait for the gate, the votes, or the keys at home."""
@@ -198,7 +200,7 @@ class Attempt:
         try:
             voted = await self._participants.prepare(number, step, self._deadline, age)
         except KvtwistError as failed:
-            error = failed
+            error = failed.with_traceback(None)
         if isinstance(error, KeyLocked) or (voted is not None and voted.index == ABORT):
             del self._may_lock[number]
         elif self._is_aborted:  # the first `Resolve` may have come before the `Prepare`

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from copy import copy
 from functools import partial
 from typing import Final
 
@@ -222,7 +223,7 @@ class Participants:
         try:
             queue.add(claim, queue_ticks(deadline - self._router.seconds()))
             if error := await turn:
-                raise error
+                raise copy(error)  # this frame has *error*, so its traceback would make a cycle
             voted = await self._vote(number, step, deadline)
         except Exception:  # not when it is collected: that would resume others on a dead node
             queue.release(claim)
