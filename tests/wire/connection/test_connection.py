@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from io import BytesIO
 from typing import Any
 
 from hypothesis import example, given
@@ -910,6 +911,30 @@ class RequestTests(ConnectionTestCase):
         )
         self.late[0].callback({"done": True, "version": 1})
         self.assertEqual(len(wire.server.writes), 2)
+
+    def calls_per_write(self, callers, answered, also=lambda client: None):
+        """Answer some callers in one read. Each then makes its next call."""
+        client, peer, wire = self.join_raw_server()
+        for _ in range(callers):
+            first = client.call(Ping, {}, SECONDS)
+            first.addCallback(lambda _: [also(client), client.call(Ping, {}, SECONDS)])
+        wire.pump()
+        before = len(wire.client.writes)
+        peer.say(*[{ANSWER: box[ASK]} for box in peer.boxes[:answered]])
+        wire.pump()
+        return [each.count(b"Ping") for each in wire.client.writes[before:]]
+
+    def test_half_of_the_calls_leave_early(self) -> None:
+        """Otherwise the peer has nothing to do until this end has handled all answers."""
+        self.assertEqual(self.calls_per_write(64, 64), [32, 32])
+
+    def test_calls_stay_together_if_few_or_if_the_peer_has_work(self) -> None:
+        self.assertEqual(self.calls_per_write(8, 8), [8])
+        self.assertEqual(self.calls_per_write(64, 30), [30])
+
+    def test_calls_stay_together_beside_those_for_other_peers(self) -> None:
+        writes = self.calls_per_write(64, 64, lambda client: client._write_batch.add(BytesIO()))
+        self.assertEqual(writes, [64])
 
     def test_calls_made_while_reading_join_the_write(self) -> None:
         """Requests that this end sends while it reads leave in the same write."""
