@@ -5,6 +5,7 @@ from twisted.internet.task import LoopingCall
 
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import expiries
+from kvtwist.storage.store import Store
 from kvtwist.testing.memory_engine import MemoryEngine
 from tests.client.test_scan import items_of
 from tests.durable import DurableCase
@@ -68,6 +69,34 @@ class ExpiryPageTests(DurableCase):
         self.assertEqual(self.cluster.nodes[1].cluster.founded().is_shared, other == "one")
         self.check(60)
         self.cluster.run(12)
+        self.check(0)
+
+    def test_a_page_arrives_after_a_switch_of_the_layout(self):
+        """The new replicas inherit the states for which the old ones have begun to read."""
+        read, delayed = Store.read, []
+
+        def delay_pages(store, job):
+            if getattr(job, "func", None) is not expiries._read_page:
+                return read(store, job)
+            delayed.append(Deferred().addCallback(lambda _: read(store, job)))
+            return delayed[-1]
+
+        self.shrink(4)
+        self.fill(60, 30)
+        patch = self.patch(Store, "read", delay_pages)
+        for number in (1, 2, 3):
+            replicas = self.replicas(number)
+            for replica in replicas.all().values():
+                for each in replica.partitions:
+                    if not each.state.records.expiries.is_in_memory:
+                        replicas._fetch_expiries(replica, each, None)
+        other = "one" if self.groups == "each" else "each"
+        self.result(self.client.change_map("set", "groups", other))
+        self.cluster.run(33)
+        patch.restore()
+        for each in delayed:
+            each.callback(None)
+        self.cluster.run(2)
         self.check(0)
 
     def test_replicas_learn_that_nothing_expires_any_more(self):
