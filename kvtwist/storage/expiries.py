@@ -63,6 +63,7 @@ class StoredExpiries:
         self._current: ExpiryWindow | None = None
         self._unsaved: dict[bytes, bool] = {}  # false for a removed entry
         self.is_reading = False
+        self._is_read_for_expire = False
         self._committed_during_read: dict[bytes, int] = {}
         rows = islice(view.scan(prefix, prefix + _END), PAGE_ENTRIES)
         db_keys = [db_key for db_key, _ in rows]
@@ -113,7 +114,7 @@ class StoredExpiries:
             self._current = None
             is_empty = first.horizon != _END and not first.by_key
             return first.horizon if may_refill and is_empty else None
-        has_room = len(first.by_key) <= max(0, KEPT_ENTRIES - PAGE_ENTRIES)
+        has_room = self._first_has_room()
         if not leads:
             self._current = None
         elif self._current is not None or not has_room:
@@ -122,10 +123,13 @@ class StoredExpiries:
                 return start
         return first.horizon if has_room else None
 
+    def _first_has_room(self) -> bool:
+        return len(self._first.by_key) <= max(0, KEPT_ENTRIES - PAGE_ENTRIES)
+
     def _move_current(self, now_ms: int, wanted: bytes) -> bytes | None:
         past, future = expiry_key(max(0, now_ms - LOOKBACK_MS), b""), expiry_key(now_ms + 1, b"")
         if self._current is None:
-            self._current = ExpiryWindow(past)
+            self._current = self._new_current(past)
         current, count_max = self._current, SEARCHED_ENTRIES - PAGE_ENTRIES
         if current.horizon >= wanted:
             return None
@@ -133,13 +137,26 @@ class StoredExpiries:
             current.drop_before(past if current.horizon >= future else future)
         return current.horizon if len(current.by_key) <= count_max else None
 
+    def _new_current(self, past: bytes) -> ExpiryWindow:
+        """Continue the first window if it reaches *past*, so that a search may begin at any time.
+
+        The copy starts above the empty key, so an `Expire` still uses the first window.
+        """
+        first = self._first
+        if first.horizon < past:
+            return ExpiryWindow(past)
+        current = ExpiryWindow(expiry_key(0, b""))
+        entries = [entry for entry, _ in first.entries.items()]
+        current.extend(ExpiryPage(current.start, first.horizon, entries), {})
+        return current
+
     def begin_read(self, start: bytes | None = None) -> Callable[[Engine], ExpiryPage]:
         """Return the job that reads a page. `add_page` or `end_read` must follow.
 
         :param start: from `look_ahead`; by default that of the page that an `Expire` needs next.
         """
         assert not self.is_reading, "one page at a time"
-        self.is_reading = True
+        self.is_reading, self._is_read_for_expire = True, start is None
         return partial(_read_page, self._prefix, self._first.horizon if start is None else start)
 
     def end_read(self) -> None:
@@ -160,7 +177,8 @@ class StoredExpiries:
         """
         changed = self._committed_during_read | _expiries_of(uncommitted)
         self.end_read()
-        self._first.extend(page, changed)
+        if self._is_read_for_expire or self._first_has_room():  # both may have the same horizon
+            self._first.extend(page, changed)
         if self._current is not None:
             self._current.extend(page, changed)
 

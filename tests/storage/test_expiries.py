@@ -70,6 +70,12 @@ class Replica:
         if start is not None and self.job is None:
             self.job = index.begin_read(start)
 
+    def lead_at(self, now_ms):
+        """Read all pages that a leader wants at this log time."""
+        records = self.state.records
+        while (start := records.expiries.look_ahead(now_ms, leads=True)) is not None:
+            records.add_expiries(records.expiries.begin_read(start)(self.engine))
+
     def take(self):
         self.state.add_fetched(self.state.records.fetch_unread())
         self.taken.append(self.state.take_batch())
@@ -141,6 +147,29 @@ class ExpiryIndexTests(SynchronousTestCase):
             catch_up([replica.state], replica.engine, [entry])
             replica.restart()
         self.assertEqual(replica.state.machine.key_count, 2)
+
+    def loaded(self, ttls_ms):
+        replica = Replica(Random(0))
+        puts = tuple(Put(b"%d" % at, b"", each) for at, each in enumerate(ttls_ms))
+        entry = Entry(index=1, term=1, kind=EntryKind.DATA, data=encode(Write(0, 1, 0, 0, 0, puts)))
+        catch_up([replica.state], replica.engine, [entry])
+        replica.restart()
+        return replica
+
+    def test_memory_is_bounded_while_removals_lag(self):
+        """Both windows have the same horizon here, so each page would fit the first one too."""
+        self.patch(expiries, "SEARCHED_ENTRIES", 9)
+        replica = self.loaded(range(5000, 65_000, 1000))
+        for now_ms in range(6000, 65_000, 250):
+            replica.lead_at(now_ms)
+        self.assertEqual(len([*replica.state.records.expiries.items()]), 3)
+
+    def test_a_search_that_begins_long_before_a_burst(self):
+        """A slow snapshot need not scan again because many keys outside its range expire."""
+        self.patch(expiries, "SEARCHED_ENTRIES", 100)
+        replica = self.loaded([6500, *[9000] * 20])
+        replica.lead_at(8000)
+        self.assertEqual(expiring(replica.state.machine, [KeyRange(b"9", None)], 0, 9000), [b"9"])
 
     def test_a_page_ends_within_a_long_run_of_tombstones(self):
         self.patch(expiries, "TOMBSTONES_MAX", 20)
