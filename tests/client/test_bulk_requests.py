@@ -106,6 +106,11 @@ class BulkTestCase(SynchronousTestCase):
 class ResultTests(BulkTestCase):
     """What the caller gets."""
 
+    def test_while_the_client_still_connects(self) -> None:
+        """A new client that knows one node waits for its connections to the others."""
+        keys = self.some_of_each()
+        self.assertEqual(self.result(self.cluster.client(1).get_many(keys)), dict.fromkeys(keys))
+
     def test_order_and_values(self) -> None:
         """The results are in the order of the keys, each with its own value."""
         keys = self.some_of_each()
