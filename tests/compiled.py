@@ -33,7 +33,7 @@ MODULES = {
     "node.partitions": "expiry",
     "node.port": "limits memory_limit",
     "node.replication": "heartbeats status transport",
-    "node.requests": "backup_server bulk_requests leader_cache operations router",
+    "node.requests": "backup_server bulk_requests garbage leader_cache operations router",
     "node.transactions": "in_doubt",
     "processes": "attacks quick_start",
     "redis": "atomicity",

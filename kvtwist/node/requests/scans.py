@@ -87,31 +87,36 @@ class Scans:
         self, numbers: Sequence[int], ranges: Sequence[ScanRange], answer: ScanAnswer
     ) -> None:
         """Read as many pages as possible at one moment, and each of the others by itself."""
-        partitions = self._partitions
-
-        def read_from(first: int) -> None:
-            for at in range(first, len(numbers)):
-                try:
-                    if not partitions.scan_into(numbers[at], ranges[at], answer, at):
-                        answer.wait_for(
-                            partitions.scan(numbers[at], ranges[at]), answer.receive, at
-                        )
-                except KvtwistError as error:
-                    answer.receive(Failure(error), at)
-
-        def shared_ended(result: list[FoundPage] | Failure) -> None:
-            if isinstance(result, Failure):
-                for at in range(len(numbers)):
-                    answer.receive(result, at)
-            else:
-                answer.receive_first(result)
-                read_from(len(result))
-
         is_all = [*numbers] == [*range(len(numbers))]
-        if is_all and (shared := partitions.scan_shared(ranges)) is not None:
-            answer.wait_for(shared, shared_ended)
+        if is_all and (shared := self._partitions.scan_shared(ranges)) is not None:
+            answer.wait_for(shared, partial(self._shared_ended, numbers, ranges, answer))
         else:
-            read_from(0)
+            self._read_from(numbers, ranges, answer, 0)
+
+    def _shared_ended(
+        self,
+        numbers: Sequence[int],
+        ranges: Sequence[ScanRange],
+        answer: ScanAnswer,
+        result: list[FoundPage] | Failure,
+    ) -> None:
+        if isinstance(result, Failure):
+            for at in range(len(numbers)):
+                answer.receive(result, at)
+        else:
+            answer.receive_first(result)
+            self._read_from(numbers, ranges, answer, len(result))
+
+    def _read_from(
+        self, numbers: Sequence[int], ranges: Sequence[ScanRange], answer: ScanAnswer, first: int
+    ) -> None:
+        partitions = self._partitions
+        for at in range(first, len(numbers)):
+            try:
+                if not partitions.scan_into(numbers[at], ranges[at], answer, at):
+                    answer.wait_for(partitions.scan(numbers[at], ranges[at]), answer.receive, at)
+            except KvtwistError as error:
+                answer.receive(Failure(error), at)
 
     async def _count(self, number: int, wanted: ScanRange, end_seconds: float) -> Page:
         count = 0

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import gc
 
-from twisted.internet.defer import DeferredList
+from twisted.internet.defer import Deferred, DeferredList
 
 from kvtwist.client import Put
 from kvtwist.node.requests.bulk_requests import KeyRequest
+from kvtwist.node.requests.page_answers import ScanAnswer
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.testing.garbage import uncollected
 from tests.durable import DurableCase
 
 KEYS = [f"key-{number}" for number in range(6)]
+HAVE_VALUES = (DataRequest, KeyRequest, ScanAnswer)
 
 
 class GarbageTests(DurableCase):
@@ -30,7 +32,7 @@ class GarbageTests(DurableCase):
     def assert_freed(self, *calls) -> None:
         self.result(DeferredList(calls, consumeErrors=True))
         self.cluster.run(2.0)
-        left = [each for each in gc.get_objects() if isinstance(each, (DataRequest, KeyRequest))]
+        left = [each for each in gc.get_objects() if isinstance(each, HAVE_VALUES)]
         self.assertEqual(left, [])
 
     def transaction(self, keys):
@@ -41,6 +43,14 @@ class GarbageTests(DurableCase):
 
     def test_transactions_that_conflict(self) -> None:
         self.assert_freed(*[self.transaction(KEYS[at:] + KEYS[:at]) for at in range(len(KEYS))])
+
+    def test_a_scan(self) -> None:
+        """In compiled code, nested functions can form a cycle with the variables around them."""
+
+        async def scan():
+            return [item async for item in self.client.scan("key")]
+
+        self.assert_freed(Deferred.fromCoroutine(scan()))
 
     def lose_quorum(self) -> None:
         self.cluster.crash(2)
