@@ -127,7 +127,7 @@ def pages_of(answer: Values, count: int) -> list[Paged]:
     slices = [*starmap(slice, pairwise(accumulate(sizes, initial=0)))]
     columns = [map(each.__getitem__, slices) for each in (keys, values, versions, ttls)]
     rows = zip(*columns, next_keys, *others, repeat(answer.get("locked") or ()))
-    pages: list[Paged] = [*map(tuple.__new__, repeat(Page), rows)]  # `Page` without its frame
+    pages: list[Paged] = [*map(tuple.__new__, repeat(Page), rows)]  # skips its `__new__` in Python
     for at, error in enumerate(answer["errors"] or ()):
         if error is not None:
             pages[at] = unpack_error(error)

@@ -31,7 +31,8 @@ INVALID_BOXES_MAX: Final = 100
 """How many useless boxes a connection may have: boxes that are neither a request nor an answer, and
 requests to an end without responders."""
 ANSWERS_LEFT_MIN: Final = 8
-"""Fewer answers are handled too soon to be worth an earlier write, and another round of Raft."""
+"""A batch is sent early only while at least so many received answers wait to be handled. With
+fewer, the time saved is not worth another write and another round of Raft."""
 
 
 class BoxDispatcher:
