@@ -74,6 +74,13 @@ class ListTests(SynchronousTestCase):
                     lines = [each.lineno for each in ast.walk(node) if isinstance(each, ast.Await)]
                     self.assertEqual(lines, [], name)
 
+    def test_the_client_sets_its_causes(self) -> None:
+        """Compiled code ignores the ``from`` of a ``raise``, and callers read ``__cause__``."""
+        for name in [each for each in listed() if each.startswith("kvtwist.kv.")]:
+            for node in ast.walk(ast.parse(inspect.getsource(import_module(name)))):
+                if isinstance(node, ast.Raise) and node.cause:
+                    self.assertEqual(ast.unparse(node.cause), "None", f"{name}: use `raise_from`")
+
     def test_no_weak_references(self) -> None:
         """A weak reference to an instance of a compiled class raises `TypeError`."""
         users = [name for name in listed() if "weakref" in inspect.getsource(import_module(name))]

@@ -350,7 +350,7 @@ class KV(View):
         deadline = self.runner.seconds() + seconds
         route = await self.calls.connect(target, seconds)
         left_seconds = max(min(seconds, GRACE_SECONDS), deadline - self.runner.seconds())
-        return await self.calls.ask(route, command, arguments, left_seconds)
+        return await self.calls.ask(route, command, {**arguments}, left_seconds)
 
     async def probe(
         self, target: Target, command: type[amp.Command], arguments: Values, seconds: float
@@ -369,7 +369,7 @@ class KV(View):
     async def ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values
     ) -> tuple[Member, Values]:
-        return await self.calls.ask_leader(partition, command, arguments, self.timeout_seconds)
+        return await self.calls.ask_leader(partition, command, {**arguments}, self.timeout_seconds)
 
     async def change_map(self, change: str, subjects: Sequence[str]) -> None:
         await self.calls.change_map(change, subjects, self.timeout_seconds)

@@ -45,6 +45,7 @@ from kvtwist.errors import (
     SessionRefused,
     WrongGeneration,
 )
+from kvtwist.kv.sending.causes import raise_from
 from kvtwist.kv.sending.session_scope import SessionScope
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Put
@@ -328,7 +329,7 @@ class ClientSessions:
             left_seconds = max(0.0, deadline - self._seconds())
             return await waiting.addTimeout(left_seconds, self._reactor)
         except TimeoutError as error:
-            raise NotSent(reason) from error
+            raise_from(NotSent(reason), error)
 
 
 def _fire(waiting: Deferred[None]) -> None:
@@ -429,10 +430,13 @@ class WriteAttempts:
                 self._sessions.forget(session)
                 self.end()
             if self.is_unknown and not isinstance(error, CONDITION_ERRORS):
-                raise OutcomeUnknown(
-                    "the write may have been done: an earlier attempt got no answer. "
-                    f"The last one failed: {error}"
-                ) from error
+                raise_from(
+                    OutcomeUnknown(
+                        "the write may have been done: an earlier attempt got no answer. "
+                        f"The last one failed: {error}"
+                    ),
+                    error,
+                )
             if not isinstance(error, SessionRefused):
                 raise error
         return error

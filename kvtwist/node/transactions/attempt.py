@@ -25,6 +25,7 @@ from kvtwist.node.transactions.gate import Ticket
 from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import QUEUE_PART, Participants, queue_ticks
 from kvtwist.node.transactions.recovery import STEP_SECONDS, Recovery
+from kvtwist.node.transactions.wounded import Wounded
 
 QUORUM_SECONDS: Final = 0.1
 """A home that has not heard from its quorum for so long asks it while the others vote. Without one,
@@ -40,10 +41,6 @@ class Tools(NamedTuple):
     router: Router
     participants: Participants
     recovery: Recovery
-
-
-class _Wounded(Unavailable):
-    """The attempt gives way. No caller gets this error."""
 
 
 class Attempt:
@@ -68,7 +65,7 @@ class Attempt:
         self._deadline = min(request.deadline, self.began + STEP_SECONDS)
 
     def wound(self) -> None:
-        self._go_on(_Wounded())
+        self._go_on(Wounded())
 
     async def run(self) -> None:
         request, led, index = self._request, self._led, self._index
@@ -80,15 +77,8 @@ class Attempt:
             led.check_current()
             await self._collect_votes()
             answer = await self._decide()
-        except KvtwistError as error:
-            error.__traceback__ = None  # its frames refer to it, and to the values
-            self._end()
-            if self._is_proposed:
-                led.lose_track_of(index)
-                request.lost(error)
-            else:
-                self._abort()
-                await self._begin_again(error)
+        except KvtwistError as failed:
+            error = failed.with_traceback(None)  # its frames refer to it, and to the values
         else:
             self._end()
             led.had_quorum_at = self._router.seconds()
@@ -97,6 +87,14 @@ class Attempt:
             else:
                 self._abort()
             request.conclude(answer)
+            return
+        self._end()
+        if self._is_proposed:
+            led.lose_track_of(index)
+            request.lost(error)
+        else:
+            self._abort()
+            await self._begin_again(error)
 
     def _end(self) -> None:
         self._request.on_abandon = None
@@ -127,22 +125,23 @@ class Attempt:
             home=self._home,
             key_crc=crc32(ticket.missing[-1]),
         )
-
-        def left_seconds() -> float:
-            return self._deadline - router.seconds() - RESERVE_FACTOR * gate.usual_seconds(ticket)
-
         turn = self._waiting = Deferred()
-        end_seconds = router.seconds() + QUEUE_PART * left_seconds()
+        end_seconds = router.seconds() + QUEUE_PART * self._spare_seconds(ticket)
         timer = router.call_at(end_seconds, partial(self._go_on, busy))
         try:
             error = await turn
         finally:
             if timer.active():
                 timer.cancel()
-        if error is not None or left_seconds() < 0:
+        if error is not None or self._spare_seconds(ticket) < 0:
             raise error or busy
         await self._wait_at_home()
         self._admitted_at = router.seconds()
+
+    def _spare_seconds(self, ticket: Ticket) -> float:
+        """Return how much longer the attempt can afford to wait at the gate."""
+        reserve_seconds = RESERVE_FACTOR * self._led.gate.usual_seconds(ticket)
+        return self._deadline - self._router.seconds() - reserve_seconds
 
     # -- votes ----------------------------------------------------------------------------------
 
@@ -271,7 +270,7 @@ class Attempt:
     def _propose(self, decision: Step) -> Deferred[Answer]:
         request = self._request
         if request.incoming is None:  # its client may have heard that nothing was done
-            raise _Wounded
+            raise Wounded
         self._led.check_current()
         request.is_sent, request.last_error = True, ""
         deciding = self._participants.propose(self._home, decision)
@@ -287,7 +286,7 @@ class Attempt:
         request, router = self._request, self._router
         request.is_sent = False
         self._participants.ages.remember(request.write_id, request.age)
-        if isinstance(error, _Wounded):
+        if isinstance(error, Wounded):
             router.resume(request, None)
         elif isinstance(error, KeyLocked):
             request.last_error = error

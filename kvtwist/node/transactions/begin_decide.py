@@ -21,14 +21,16 @@ async def begin(tools: Tools, led: Leadership, request: TransactionRequest) -> N
         return
     fails_early = bool(request.arguments["fails_early"])
     request.is_sent = True
+    answer: Answer | KvtwistError
     try:
         step = Begin(0, *whose, home, others, request.parts[home], fails_early)
         answer = await tools.participants.propose(home, step)
     except KvtwistError as error:
+        answer = error.with_traceback(None)
+    if isinstance(answer, KvtwistError):
         await tools.router.pause(0)
-        request.lost(error)
-        return
-    if not isinstance(answer, Voted):
+        request.lost(answer)
+    elif not isinstance(answer, Voted):
         request.conclude(answer)
     elif request.incoming is not None:  # otherwise nobody waits for it, and a tick aborts it
         request.is_sent = False
@@ -42,11 +44,13 @@ async def _begin_after(tools: Tools, request: TransactionRequest, number: int) -
     try:
         await tools.participants.probe(number, request.deadline)
     except KvtwistError as error:
-        await tools.router.pause(0)
-        request.lost(Unavailable(str(error), missing_votes=[number]))
+        why = str(error)
     else:
         request.missing_votes = ()
         tools.router.resume(request, None)
+        return
+    await tools.router.pause(0)
+    request.lost(Unavailable(why, missing_votes=[number]))
 
 
 class _Begun(Attempt):

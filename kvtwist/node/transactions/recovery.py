@@ -111,13 +111,14 @@ class Recovery:
             try:
                 await self._participants.resolve(number, resolve, self._deadline())
             except KvtwistError:
-                await self._router.pause(3)
-                continue
-            waiting = led.busy[resolve.index]
-            waiting.remove(number)
-            if not waiting:
-                led.resolved.append(resolve.index)
-            return
+                pass
+            else:
+                waiting = led.busy[resolve.index]
+                waiting.remove(number)
+                if not waiting:
+                    led.resolved.append(resolve.index)
+                return
+            await self._router.pause(3)
 
     async def _forget(self, led: Leadership) -> None:
         indexes = led.take_resolved()
