@@ -125,7 +125,8 @@ def compound_calls(
 
     async def job(_: int) -> object:
         await queue.put(value)
-        await (await queue.take()).done()
+        async with queue.take() as taken:
+            await taken.done()
         return True
 
     return {"read": read, "scan": listing, "many": many, "lock": lock, "job": job}
