@@ -16,7 +16,8 @@ from tests import run
 MODULES = {
     "cli": "commands",
     "cli.cluster": "replicated_status status",
-    "client": "bulk_requests exactly_once operations results sessions transactions",
+    "client": "arguments bulk_requests dead_keys exactly_once lifetime operations prefixes "
+    "ranges results sessions transactions",
     "client.routing": "retries slow_links",
     "core": "ring",
     "core.cluster": "groups meta topology",
