@@ -31,7 +31,9 @@ from kvtwist.kv.sending.sessions import ClientSession, WriteAttempts
 from kvtwist.wire.amp.boxes import ANSWER, ASK
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.commands import CompareAndSet, Get, Put, PutMany
+from kvtwist.wire.connection.calls import CallsInFlight
 from kvtwist.wire.connection.connection import Connection
+from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.retry_policy import is_retryable
@@ -145,7 +147,9 @@ class RetryTests(SynchronousTestCase):
         timeouts = list[tuple[float, int]]()
 
         class Listener:
-            connection = SimpleNamespace(calls_in_flight=SimpleNamespace(busy_until=0.0))
+            connection = SimpleNamespace(
+                calls_in_flight=CallsInFlight(Timeouts(self.clock), ConnectionLimits(), set)
+            )
             link = SimpleNamespace(is_busy=False)
 
             def call(self, _: Any, arguments: Any, timeout_seconds: float) -> Deferred[Any]:
