@@ -3,6 +3,7 @@
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Get
+from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.wire.commands import ObserveKeys
 from tests.durable import DurableCase
@@ -14,13 +15,13 @@ class FromALaterRelease(ObserveKeys):
 
 def as_old_nodes(case, *names):
     """These nodes, or all, answer `ObserveKeys` as 0.2.0 does."""
-    call_once = RequestRunner.call_once
+    call = Route.call
 
-    def renamed(runner, link, command, *rest):
-        is_unknown = command is ObserveKeys and (not names or link.member in names)
-        return call_once(runner, link, FromALaterRelease if is_unknown else command, *rest)
+    def renamed(route, command, *rest):
+        is_unknown = command is ObserveKeys and (not names or route.member in names)
+        return call(route, FromALaterRelease if is_unknown else command, *rest)
 
-    case.patch(RequestRunner, "call_once", renamed)
+    case.patch(Route, "call", renamed)
 
 
 class AtomicReadCase(DurableCase):
