@@ -191,8 +191,8 @@ class EngineTests(Directories):
         engine.commit(batch, sync=False)
         read_options = rocks._read_options
 
-        def impatient(end: bytes | None) -> Any:
-            options = read_options(end)
+        def impatient(end: bytes | None, *rest) -> Any:
+            options = read_options(end, *rest)
             options.set_max_skippable_internal_keys(10)
             return options
 
@@ -214,10 +214,10 @@ class EngineTests(Directories):
             [batch_of(("put", b"a", b"1"), ("put", b"z", b"1"))],
         )
 
-        def committing(end: bytes | None) -> Any:
+        def committing(end: bytes | None, *rest) -> Any:
             if end is None and commits:
                 engine.commit(commits.pop(), sync=False)
-            return read_options(end)
+            return read_options(end, *rest)
 
         self.patch(rocks, "_read_options", committing)
         with engine.view(b"m") as view:
