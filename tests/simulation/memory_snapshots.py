@@ -50,6 +50,7 @@ def copy_process(host, objects, ip, shared=(), clock_step_seconds=0.0, is_told=F
     for transport in host.transports:
         memo[id(transport)] = dead = SimulatedTransport(twin)
         dead.other = SimulatedTransport(nowhere)
+        dead.other.other = dead
     protocols = [each._protocol for each in host.transports]
     try:
         with planted(_copy_everything):
