@@ -82,7 +82,7 @@ $(DJANGO)/installed: setup.py pyproject.toml
 		--no-compile --editable . 'django==6.*' pytest-django opentelemetry-sdk
 	@touch $@
 
-test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd and Docker, in QEMU; PARTS, COMPOSE, WHEEL
+test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd, Docker and Kubernetes, in QEMU; PARTS, WHEEL
 	@$(BIN)/python -m tests.vm $(PARTS)
 
 # They have only limits against hangs, so they can yield the processor to the tests that have.

@@ -14,9 +14,9 @@ def block(page, text):
 
 
 def blocks_by_section():
-    """The blocks of systemd.md that begin with "# on", each as its place and its script."""
+    """The blocks of systemd.md that are marked ``sh``. They run on the operator's machine."""
     return {
         section.partition("\n")[0]: blocks
         for section in (DOCS / "operations/systemd.md").read_text().split("\n## ")
-        if (blocks := re.findall(r"```sh\n# on (.*?)\n(.*?)```", section, re.S))
+        if (blocks := re.findall(r"```sh\n(.*?)```", section, re.S))
     }

@@ -40,6 +40,7 @@ def calls(script, failing="^$", digest="0123"):
         Path(directory, "restore.backup").touch()
         script = re.sub("/(etc|var/lib)/kvtwist", ".", script)
         variables = {"FAILING": failing, "BACKUP": "restore.backup", "DIGEST": digest}
+        variables["HOSTS"] = "kv1 kv2 kv3"
         command = ("bash", "--norc", "-c", STAND_INS + script)
         done = subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True)
     return done.stdout
@@ -112,11 +113,15 @@ class SystemdTests(Properties, SynchronousTestCase):
         self.probe = self.rolling_restart = block(SYSTEMD, self.stops)
         self.starts_alone = not {"execstartpre", "execstartpost"} & {*node}
         self.keeps_running = (node["Restart"], node["RestartPreventExitStatus"]) == ("always", "0")
-        self.bootstrap = sections["Start"][-1][1]
+        self.bootstrap = sections["Start"][-1]
         self.backup = backup["ExecStart"]
         self.backup_peers = block(SYSTEMD, backup["EnvironmentFile"].lstrip("-"))
         self.repeats_backups = backup["Restart"] == "on-failure"
-        self.restore = [script for _, script in sections["Restore"]]
+        self.restore = sections["Restore"]
+
+    def test_a_restore_stops_nothing_unless_all_hosts_answer(self):
+        self.assertIn("systemctl stop", calls(self.restore[0]))
+        self.assertNotIn("systemctl stop", calls(self.restore[0], "root@kv3"))
 
     def test_failed_starts_are_reported_and_repeated(self):
         for name in ("kvtwist", "kvtwist-proxy@"):
@@ -181,4 +186,4 @@ class ImageTests(SynchronousTestCase):
         files = *CONTRIB.glob("*/*.yaml"), CONTRIB / "docker/Dockerfile", DOCS / COMPOSE
         text = "".join(each.read_text() for each in files)
         images = re.findall(r"(?:image:|Dockerfile -t) (\S+)", text)
-        self.assertEqual({*images}, {f"kvtwist:{__version__}"})
+        self.assertEqual({*images}, {f"kvtwist:{__version__}", "shop:1"})

@@ -83,6 +83,7 @@ spec:
             - { name: KVNODE_ADVERTISE, value: "$(POD).$(DOMAIN):8001" }
             - name: KVNODE_PEERS # stays as it is when you scale
               value: kvtwist-0.$(DOMAIN):8001,kvtwist-1.$(DOMAIN):8001,kvtwist-2.$(DOMAIN):8001
+            # - { name: KVNODE_JOIN, value: "kvtwist-0.$(DOMAIN):8001" } # after the bootstrap
             - { name: KVNODE_BOOTSTRAP_WAIT, value: 1m } # longer than cluster DNS caches a name
             - { name: KVNODE_GROUPS, value: auto } # only for the bootstrap
             - { name: KVNODE_CERT, value: "/etc/kvtwist/$(POD).pem" }

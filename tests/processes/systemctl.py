@@ -17,7 +17,7 @@ from pathlib import Path
 def start(name):
     unit = configparser.ConfigParser(interpolation=None)
     unit.read_string(Path("/etc/systemd/system", name).read_text())
-    if name.endswith(".timer"):
+    if name.endswith(".timer") or Path("/run", name).exists():
         return
     service = unit["Service"]
     user, state = service["User"], Path("/var/lib", service["StateDirectory"])
@@ -52,8 +52,9 @@ def start(name):
 
 
 def stop(name):
-    pid = int(Path("/run", name).read_text())
-    with contextlib.suppress(ProcessLookupError):  # systemctl also stops a stopped unit
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it may be stopped already
+        pid = int(Path("/run", name).read_text())
+        Path("/run", name).unlink()
         os.kill(pid, signal.SIGTERM)
         while True:
             os.kill(pid, 0)

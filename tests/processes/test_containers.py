@@ -160,7 +160,7 @@ class KubernetesTests(ContainerCase):
         files = MANIFEST.parent.glob("kv*.yaml")
         command = (Path(sys.executable).with_name("kubernetes-validate"), "--strict", *files)
         done = subprocess.run(command, capture_output=True, text=True)
-        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 11), done.stdout)
+        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 12), done.stdout)
 
     def test_restore_patch(self):
         """It leaves no probe that would end a pod without a node."""

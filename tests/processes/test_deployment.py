@@ -15,8 +15,12 @@ IN_ETCD = {"/app/color": "green", "/app/two lines": "a\nb", "größe": '{"n": 1}
 
 STAND_INS = f"""
 systemctl() {{ python {CHECKOUT}/tests/processes/systemctl.py "$@"; }}
-ssh() {{ nsenter --mount=${{1#root@}}.mount "${{@:2}}"; }}
-scp() {{ cp $(printf '%s\\n' "$@" | sed -E 's|^root@([a-z0-9]+):|\\1.root|'); }}
+export -f systemctl
+ssh() {{
+    local ns=${{1#root@}}.proc/ns
+    nsenter --mount=$ns/mnt --net=$ns/net --uts=$ns/uts bash -c "cd $PWD; ${{*:2}}"
+}}
+scp() {{ cp $(printf '%s\\n' "$@" | sed -E 's|^root@([a-z0-9]+):|\\1.proc/root|'); }}
 """
 ETCD = """
 etcd --data-dir=/var/lib/etcd --listen-client-urls=http://0.0.0.0:2379 \
@@ -30,23 +34,21 @@ class PageTests(SynchronousTestCase):
         self.hosts = Hosts(self, "desk", "etcd1", *ALL)
         (self.hosts.directory / "contrib").symlink_to(CHECKOUT / "contrib")
         for name in ALL:
-            (self.hosts.directory / f"{name}.root").symlink_to(f"/proc/{self.hosts.pid(name)}/root")
-            (self.hosts.directory / f"{name}.mount").symlink_to(
-                f"/proc/{self.hosts.pid(name)}/ns/mnt"
-            )
+            (self.hosts.directory / f"{name}.proc").symlink_to(f"/proc/{self.hosts.pid(name)}")
         self.sections = blocks_by_section()
         self.followed = set()
         self.exports = ""
 
-    def follow(self, section, new_hosts=()):
-        self.followed.add(section)
-        for where, script in self.sections[section]:
-            if where == "your machine":
+    def follow(self, *sections):
+        self.followed.update(sections)
+        for section in sections:
+            for script in self.sections[section]:
                 self.at_desk(script)
                 self.exports += "".join(re.findall(r"^export .*\n", script, re.M))
-            else:
-                for name in new_hosts if where == "each new host" else where.split():
-                    self.hosts.run(name, STAND_INS + script)
+
+    def assert_cannot_bootstrap(self, names):
+        for name in names:
+            self.assertEqual(self.hosts.run(name, "grep -c ^join /etc/kvtwist/node.toml"), "1\n")
 
     def at_desk(self, script):
         return self.hosts.run("desk", STAND_INS + self.exports + script)
@@ -62,19 +64,17 @@ class PageTests(SynchronousTestCase):
 
     def test_from_bootstrap_to_restore(self):
         self.hosts.run("etcd1", ETCD)
-        self.follow("Install", INITIAL)
+        self.follow("Certificates", "Install")
         verify = "systemd-analyze verify --man=no /etc/systemd/system/kvtwist* 2>&1"
         self.assertNotIn("kvtwist", self.hosts.run("kv1", verify))  # a wrong key is only a warning
-        self.follow("Certificates")
-        self.follow("Start", INITIAL)
+        self.follow("Start", "Install")  # a repeated script keeps the configuration
+        self.assert_cannot_bootstrap(INITIAL)
 
         for key, value in IN_ETCD.items():
             self.at_desk(f"etcdctl --endpoints=etcd1:2379 put '{key}' '{value}'")
         self.at_desk("ETCD=etcd1:2379\n" + block("guides/moving-in.md", "etcdctl"))
 
-        self.follow("Install", ["kv4"])
-        self.follow("Add a node")
-        self.follow("Start", ["kv4"])
+        self.follow("Add a node", "Install", "Start")
         before = self.assert_serves("kv4", ALL)
 
         self.follow("Back up")
@@ -82,14 +82,17 @@ class PageTests(SynchronousTestCase):
         shown = self.at_desk(block("operations/deployment.md", "for file in backups"))
         self.assertIn(f"3 keys of 16 partitions, from cluster {before[:8]}", shown)
         self.exports += f"BACKUP={shown.split()[0]} DIGEST={shown.split()[-1]}\n"
-        damage = ("kv1", "truncate --size=100 /var/lib/kvtwist/restore.backup")
-        self.sections["Restore"].insert(1, damage)
-        self.assertRaises(AssertionError, self.follow, "Restore")
-        for name in ALL:  # none of them could bootstrap an empty cluster
-            self.assertEqual(self.hosts.run(name, "grep -c ^join /etc/kvtwist/node.toml"), "1\n")
-        self.sections["Restore"].remove(damage)
+        (restore,) = self.sections["Restore"]
+        elsewhere = restore.replace("data=/var/lib", "data=/srv")
+        self.assertIn(
+            "that kv1 uses /srv", str(self.assertRaises(AssertionError, self.at_desk, elsewhere))
+        )
+        self.assertEqual(self.at_desk("kvcli get after-the-backup").strip(), "lost")
+        cut_off = restore.replace('< "$BACKUP"', '< <(head -c 100 "$BACKUP")')
+        self.assertRaises(AssertionError, self.at_desk, cut_off)
+        self.assert_cannot_bootstrap(ALL)
         self.hosts.run("kv3", "rm -r /var/lib/kvtwist")  # as on a host that has never run a node
-        self.follow("Restore")
-        self.follow("Start", ALL)
+        self.follow("Restore", "Start")
+        self.assert_cannot_bootstrap(ALL)
         self.assertNotEqual(self.assert_serves("kv4", ALL), before)
         self.assertEqual({*self.sections} - self.followed, {"Rolling restart"})  # see tests/vm

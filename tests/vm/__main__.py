@@ -1,6 +1,6 @@
 """Runs the manual's deployments in a virtual machine; see docs/internals/releasing.md.
 
-python -m tests.vm [systemd] [compose]
+python -m tests.vm [systemd] [compose] [kubernetes]
 """
 
 import os
@@ -13,13 +13,16 @@ import traceback
 from contextlib import closing, suppress
 from pathlib import Path
 
+from tests.releases import RELEASES
 from tests.vm.compose import Compose
+from tests.vm.images import LAST_RELEASE
+from tests.vm.kubernetes import Kubernetes
 from tests.vm.machine import Machine
 from tests.vm.systemd import Systemd
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-PARTS = {"systemd": Systemd, "compose": Compose}
-PROGRAMS = ("mmdebstrap", "qemu-system-x86_64", "mke2fs")
+PARTS = {"systemd": Systemd, "compose": Compose, "kubernetes": Kubernetes}
+PROGRAMS = ("mmdebstrap", "qemu-system-x86_64", "mke2fs", "micromamba")
 
 
 def passes(name, directory):
@@ -45,13 +48,14 @@ def main(names):
     if not {*names} <= {*PARTS}:
         sys.exit(f"the parts are: {', '.join(PARTS)}")
     if os.geteuid() or not all(map(shutil.which, PROGRAMS)):
-        sys.exit("this needs root, and Debian's mmdebstrap, qemu-system-x86 and e2fsprogs")
-    if "compose" in names and not os.path.isfile(os.environ.get("COMPOSE", "")):
-        sys.exit("set COMPOSE to the path of a docker-compose of version 2")
+        sys.exit(
+            "this needs root, micromamba, and Debian's mmdebstrap, qemu-system-x86 and e2fsprogs"
+        )
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machine ends too
     directory = Path(os.environ.get("VM_DIR") or CHECKOUT / "build/vm").resolve()
     directory.mkdir(parents=True, exist_ok=True)
-    if subprocess.call(("tests/vm/disk.sh", directory, sys.executable), cwd=CHECKOUT):
+    make_disk = "tests/vm/disk.sh", directory, sys.executable, RELEASES[LAST_RELEASE]
+    if subprocess.call(make_disk, cwd=CHECKOUT):
         sys.exit("cannot make the machine's disk")
     failed = [name for name in names if not passes(name, directory)]
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)

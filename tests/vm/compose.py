@@ -2,10 +2,12 @@
 
 import json
 
+from kvtwist import __version__
 from tests.manual import block
 from tests.vm.part import Part
 
 NODES = "cluster-node-{1,2,3}-1"
+WRITER = "docker exec writer python /writer.py"
 KVCLI = "docker exec cluster-node-1-1 kvcli --cert=/run/secrets/node.pem"
 
 
@@ -19,8 +21,8 @@ class Compose(Part):
         self.sh(
             "systemctl enable --now docker\n"
             "set -- $(awk '/^FROM/ {print $2}' contrib/docker/Dockerfile)\n"
-            "docker import /builder.tar $1\n"
-            "docker import -c 'ENV PATH=/opt/kvtwist/bin:/usr/bin' /slim.tar $2"
+            "docker import /layers/builder.tar $1\n"
+            "docker import -c 'ENV PATH=/opt/kvtwist/bin:/usr/bin' /layers/slim.tar $2"
         )
 
     def step_build_and_bootstrap(self):
@@ -76,3 +78,21 @@ class Compose(Part):
         self.machine.boot()
         self.machine.wait_until("[ $(docker ps -q -f health=healthy | wc -l) = 3 ]")
         self.assertEqual(self.sh(f"{KVCLI} get user/42"), "before-the-cut")
+
+    def step_bootstrap_the_last_release(self):
+        self.sh("docker compose down --volumes; rm -r ~/cluster")
+        self.machine.prelude = "cd /released"
+        _, _, start = block("operations/compose.md", "docker build").partition("\n")
+        self.sh(f"docker load -i image.tar\n{start}")
+        self.machine.prelude = "cd cluster"
+
+    def step_upgrade_under_load(self):
+        self.sh(
+            "docker run --detach --name=writer --network=cluster_default --user=0 "
+            "-v /srv/shop/writer.py:/writer.py -v $PWD/admin.pem:/admin.pem "
+            "-e KVTWIST_CERT=/admin.pem -e KVTWIST_PEERS=node-1:8001,node-2:8001,node-3:8001 "
+            f"--entrypoint=python kvtwist:{__version__} /writer.py\n"
+            "cp ../contrib/docker/compose.yaml ."
+        )
+        self.assert_upgrades(block("operations/compose.md", "--force-recreate"), KVCLI)
+        self.assert_writes(self.sh("docker logs writer"), WRITER)

@@ -16,7 +16,7 @@ KERNEL = (
     "init_on_alloc=0 apparmor=0 audit=0 tsc=reliable"
 )
 QEMU = """
-qemu-system-x86_64 -accel tcg -icount shift=0 -smp 1 -m 3G -nic none -nodefaults -display none
+qemu-system-x86_64 -accel tcg -icount shift=0 -smp 1 -m 5G -nic none -nodefaults -display none
 -no-reboot -rtc clock=vm,base={now:%Y-%m-%dT%H:%M:%S} -device virtio-rng-pci
 -kernel ../system/vmlinuz -initrd ../system/initrd
 -drive if=virtio,format=raw,cache=unsafe,file=disk.img
@@ -74,7 +74,7 @@ class Machine:
         return output
 
     def wait_until(self, condition):
-        loop = f"until {condition}; do sleep 1; done"
+        loop = f"until {condition}; do sleep 3; done"
         self.run(f"timeout 150 bash -c {shlex.quote(loop)}")
 
     def _send(self, script):

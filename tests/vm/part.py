@@ -3,7 +3,9 @@
 import re
 from unittest import TestCase
 
+from kvtwist import __version__
 from tests.manual import block
+from tests.vm.images import LAST_RELEASE
 
 
 class Part(TestCase):
@@ -31,6 +33,33 @@ class Part(TestCase):
         file, cluster, digest = re.match(line, shown).groups()
         self.machine.prelude += f"\nBACKUP={file} DIGEST={digest}"
         return cluster
+
+    def assert_writes(self, log, writer, *, had_outage=False):
+        """All keys that the *log* of guest/shop/writer.py lists are there, and no call has failed.
+
+        :param writer: the command that runs that program.
+        """
+        lines = log.splitlines()
+        failures = [each for each in lines if each.startswith("failed")]
+        self.assertEqual(bool(failures), had_outage, failures)
+        count = int([*filter(str.isdigit, lines)][-1]) + 1
+        self.assertGreater(count, 10)
+        self.assertEqual(self.sh(f"{writer} {count}"), "lost: []")
+
+    def assert_upgrades(self, script, kvcli):
+        """*script* takes all nodes from the last release to this one."""
+        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {LAST_RELEASE}(?! on)")
+        self.sh(script)
+        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {__version__}(?! on)")
+
+    def assert_no_job_is_lost(self, restart, billing):
+        """Each job is done once, and the script *restart* interrupts only the long one.
+
+        :param billing: the command that runs guest/shop/billing.py.
+        """
+        self.sh(f"timeout 150 {billing} put\n{restart}")
+        counts = self.sh(f"timeout 150 {billing}")
+        self.assertEqual(counts, f"started 2{' 1' * 20}\ndone{' 1' * 21}")
 
     def assert_proxies(self, host=None):
         """:param host: replaces the proxies' host names."""

@@ -6,7 +6,8 @@ mkdir "$1" && cd "$1"
 mmdebstrap --variant=essential --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/'{doc,locale,man}'/*' \
     --include=systemd-sysv,systemd-container,dbus,kmod,iproute2,busybox-static \
-    --include=python3-venv,openssl,curl,redis-tools,docker.io bookworm root
+    --include=python3-venv,openssl,curl,redis-tools,docker.io \
+    --include=openssh-server,etcd-server,containernetworking-plugins bookworm root
 
 apt-get download "$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends/ {print $2}')"
 dpkg -x ./*.deb kernel
@@ -31,3 +32,10 @@ install -D root/bin/busybox early/busybox
 } | install /dev/stdin early/init
 (cd early && find . | ./busybox cpio -o -H newc) > initrd
 rm -r ./*.deb kernel early
+
+# Debian 12 has no Kubernetes, no Compose 2, and no Python for Django 6.
+micromamba create -qy -p "$PWD/root/opt/programs" --always-copy --override-channels -c conda-forge \
+    kubernetes-{server,node,client}=1.34 coredns=1.8 docker-compose=2 python=3.13 pip
+ln -s /opt/programs/bin/{kube{-apiserver,-controller-manager,-scheduler,-proxy,let,ctl},coredns} root/usr/local/bin
+mkdir -p root/usr/libexec/docker/cli-plugins
+ln -s /opt/programs/bin/docker-compose root/usr/libexec/docker/cli-plugins

@@ -9,6 +9,7 @@ from tests.vm.part import Part
 
 HOSTS = ("kv1", "kv2", "kv3")
 PROXIES = "kvtwist-proxy@kvhttp kvtwist-proxy@kvredis"
+WRITER = "/opt/kvtwist/bin/python /srv/shop/writer.py"
 BACKUPS = "/hosts/kv1/var/lib/kvtwist-backup"
 
 
@@ -16,16 +17,22 @@ class Systemd(Part):
     logs = "journalctl -n 30; for n in 1 2 3; do ssh kv$n journalctl -n 40; done"
 
     def on(self, host, script, **options):
-        return self.sh(f"ssh {host} {shlex.quote(script)}", **options)
+        return self.sh(f"ssh {host} {shlex.quote(f'set -eo pipefail; {script}')}", **options)
 
     def follow(self, section):
-        for where, script in blocks_by_section()[section]:
-            if where == "your machine":
-                self.sh(script)
-                self.machine.prelude += "".join(re.findall(r"\nexport .*", script))
-            for host in HOSTS:
-                if where == "each new host" or host in where:
-                    self.on(host, script)
+        for script in blocks_by_section()[section]:
+            self.sh(script)
+            self.machine.prelude += "".join(re.findall(r"\nexport .*", f"\n{script}"))
+
+    def start_writer(self):
+        self.sh(
+            "sync; systemd-run --unit=writer -p StandardOutput=file:/dev/ttyS2 "
+            f"-p StandardError=journal -E KVTWIST_CERT -E KVTWIST_PEERS {WRITER}"
+        )
+
+    def writer_log(self):
+        """Its complete lines since the last boot."""
+        return (self.machine.directory / "acknowledged").read_text().rpartition("\n")[0]
 
     def show(self, host, name, units="kvtwist"):
         return self.on(host, f"systemctl show --value -p {name} {units}").split()
@@ -34,14 +41,48 @@ class Systemd(Part):
         for host in HOSTS:
             self.machine.wait_until(f"curl -fs http://{host}:8101/health/ready?caught-up")
 
-    def step_install_and_bootstrap(self):
+    def step_bootstrap_the_last_release(self):
         self.sh("start-hosts")
-        for section in ("Install", "Certificates", "Start"):
+        for section in ("Certificates", "Install", "Start"):
             self.follow(section)
         self.wait_for_probes()
         log = self.on("kv1", "journalctl -u kvtwist -o cat")
         self.assertIn("kv1 listens on", log)
         self.assertNotIn("plugin cache", log)
+
+    def step_upgrade_under_load(self):
+        self.start_writer()
+        self.assert_upgrades(block("operations/upgrades.md", "pip install"), "kvcli")
+        self.sh("systemctl is-active writer; systemctl stop writer")
+        self.assert_writes(self.writer_log(), WRITER)
+        self.sh("kvcli delete --prefix written: --yes")  # the next writer uses the same keys
+
+    def step_a_restart_of_a_worker_loses_no_job(self):
+        self.sh("kvcli cert client shop; scp shop.pem kv2:")
+        self.on("kv2", "useradd --system shop; install -D -m 600 -o shop -t /etc/shop shop.pem")
+        script = block("guides/workers.md", "kvworker@shop")
+        self.on("kv2", script.replace("--concurrency 8", "--concurrency 2"))  # for one processor
+        restart = "ssh kv2 systemctl restart kvworker@shop"
+        self.assert_no_job_is_lost(restart, "/opt/kvtwist/bin/python /srv/shop/billing.py")
+        self.on("kv2", "systemctl disable --now kvworker@shop")
+        self.assertEqual(self.show("kv2", "Result", "kvworker@shop"), ["success"])
+
+    def step_a_reload_of_a_django_worker_waits_for_its_task(self):
+        unit = "kvworker-django@shop"
+        self.on(
+            "kv2",
+            "sed -i 's/^WORK=.*/WORK=--pool process/' /etc/shop/worker.env\n"
+            "install -m 644 contrib/systemd/kvworker-django@.service /etc/systemd/system/\n"
+            f"systemctl start {unit}",
+        )
+        self.sh("cd /srv/shop; .venv/bin/python -c 'import manage, mail; mail.send.enqueue()'")
+        self.machine.wait_until(f"ssh kv2 journalctl -u {unit} | grep 'mail begun'")
+        self.on("kv2", f"systemctl reload {unit}")
+        self.machine.wait_until(f"ssh kv2 systemctl show -p NRestarts {unit} | grep =1")
+        log = self.on("kv2", f"systemctl stop {unit}; journalctl -u {unit}")
+        self.assertEqual(
+            re.findall(r"mail \w+|Reloaded", log), ["mail begun", "Reloaded", "mail sent"]
+        )
 
     def step_proxies(self):
         self.sh(
@@ -103,10 +144,7 @@ class Systemd(Part):
 
     def step_rolling_restart_under_load(self):
         before = [self.show(host, "InvocationID") for host in HOSTS]
-        self.sh(
-            "sync; systemd-run --unit=writer --same-dir -E KVTWIST_CERT -E KVTWIST_PEERS "
-            "/opt/kvtwist/bin/python -P writer.py"
-        )
+        self.start_writer()
         self.follow("Rolling restart")
         for host, invocation in zip(HOSTS, before, strict=True):
             self.assertNotEqual(self.show(host, "InvocationID"), invocation)
@@ -114,12 +152,11 @@ class Systemd(Part):
 
     def step_power_cut_under_load(self):
         self.machine.cut_power()
-        count = (self.machine.directory / "acknowledged").read_text().count("\n")
-        self.assertGreater(count, 20)
+        log = self.writer_log()
         self.machine.boot()
         self.sh("start-hosts")
         self.wait_for_probes()
-        self.assertEqual(self.sh(f"/opt/kvtwist/bin/python -P writer.py {count}"), "lost: []")
+        self.assert_writes(log, WRITER)
 
     def step_restore_with_a_new_host(self):
         self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist")
