@@ -9,6 +9,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist import aio
 from tests.references import BLOCK, BLOCKS, PAGES, path_of, rewritten, wrappers
+from tests.references.docstrings import without_repeats
 from tests.references.markdown import UNDESCRIBED
 
 
@@ -37,6 +38,13 @@ class ReferenceTests(SynchronousTestCase):
             self.assertIn(words, page)
             page = page.replace(words, "EDITED")
         self.assertFalse("EDITED" in rewritten(page))
+
+    def test_a_typed_entry_keeps_what_differs_and_names_the_rest(self):
+        plain = "List keys.\n\n:param end: the end.\n:param limit: of keys."
+        self.assertEqual(
+            without_repeats(plain.replace("keys", "objects"), "Client.scan", plain),
+            "List objects.\n\nSee `Client.scan` for `end`.\n\n:param limit: of objects.",
+        )
 
     def test_wrappers(self):
         for path in wrappers.paths():

@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import get_origin
 
 from kvtwist import aio, blocking, client, errors
-from tests.references.docstrings import cell, entry, field
+from tests.references.docstrings import cell, entry, field, without_repeats
 from tests.references.markdown import Sections, code
 
 COMMON = {"key", "keys", "prefix", "name", "value", "start", "end", "held", "lease", "on_lost"}
@@ -31,6 +31,9 @@ INTERNAL_ERRORS = (
     *(errors.HelloRefused, errors.StoreFailed, errors.StoreDamaged),
 )
 """No call of a client raises these."""
+
+PLAIN = {"TypedView": blocking.Client, "TypedQueue": blocking.Queue}
+"""The entries of a typed class refer to those of its plain class."""
 
 LINE_LENGTH = 80
 
@@ -80,6 +83,13 @@ def signature(name, member):
     return "\n".join([f"{name}(", *(f"    {part}," for part in parts), f"){result}"])
 
 
+def description(cls, name, member):
+    text, plain = member.__doc__, PLAIN.get(cls.__name__)
+    if plain and hasattr(plain, name):
+        text = without_repeats(text, f"{plain.__name__}.{name}", getattr(plain, name).__doc__)
+    return entry(text)
+
+
 def members(cls):
     """The public methods and properties. A kind of lock lacks those that all locks have."""
     bases = takewhile(lambda each: each.__name__ not in ("HeldLock", "_Lock"), cls.__mro__[1:])
@@ -88,7 +98,7 @@ def members(cls):
         for name, member in vars(each).items():
             is_listed = name[0] != "_" and name not in INTERNAL_METHODS.get(each, ())
             if is_listed and (inspect.isroutine(member) or isinstance(member, property)):
-                found.setdefault(name, (signature(name, member), entry(member)))
+                found.setdefault(name, (signature(name, member), description(cls, name, member)))
     return found
 
 
@@ -123,7 +133,7 @@ def internal_methods():
 
 def constructors(module, *names):
     classes = {name: pkgutil.resolve_name(f"{module}.{name}") for name in names}
-    return Sections({name: (signature(name, cls), entry(cls)) for name, cls in classes.items()})
+    return Sections({name: (signature(name, cls), entry(cls.__doc__)) for name, cls in classes.items()})
 
 
 def parameters(path):

@@ -13,13 +13,24 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from kvtwist.core.words import joined
+
 CHECKOUT = Path(__file__).resolve().parents[2]
 
-COMMON_ERRORS = (
-    "`Unavailable` or `Refused`, as any request can.",
-    "`Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.",
+COMMON_FIELDS = (
+    "Raises `KvtwistError` `Unavailable` or `Refused`, as any request can.",
+    "Raises `KvtwistError` `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.",
+    "Raises `InvalidValue` if a stored value does not fit the type.",
+    "Raises `ValueError` if an object to write does not fit the type.",
+    "`ttl_seconds`: the key expires after this time. `None` removes any TTL.",
+    "`keep_ttl`: if true, the key keeps its present expiry time.",
+    '`consistency`: `"linearizable"` or `"stale"`. The default is the client\'s.',
+    "`held`: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.",
+    "`lease`: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.",
+    "`when`: a list of `Condition` objects that must hold before the first operation.",
+    "`helper_keys`: if false, skip the helper keys of locks, semaphores and queues.",
 )
-"""Texts of ``:raises KvtwistError:``. The page says this once, for all methods."""
+"""The page says these once, for all methods. A field with any other text stays in its entry."""
 
 
 class Docstring(NamedTuple):
@@ -51,14 +62,29 @@ def parameter_names(member):
     return names
 
 
-def entry(member):
+def without_repeats(docstring, title, original):
+    """*docstring*, with a reference to the entry *title* for all that *original* says too."""
+    (prose, fields), theirs = Docstring.parse(docstring), Docstring.parse(original)
+    known = sentences(theirs.fields)
+    shared = [label for label, text in sentences(fields).items() if known.get(label) == text]
+    names = [f"`{label.split()[1]}`" for label in shared]
+    if prose.split() == theirs.prose.split():
+        prose = f"Works like `{title}`."
+        if names:
+            prose += f" That entry describes {joined(names)}."
+    elif names:
+        prose += f"\n\nSee `{title}` for {joined(names)}."
+    return str(Docstring(prose, {label: fields[label] for label in fields if label not in shared}))
+
+
+def entry(docstring):
     """The whole docstring, with its fields as a list."""
-    prose, fields = Docstring.parse(member.__doc__)
+    prose, fields = Docstring.parse(docstring)
     blocks = [
         f"```python\n{textwrap.dedent(block)}\n```" if block[:1] == " " else filled(inline(block))
         for block in prose.split("\n\n")
     ]
-    items = [filled(f"* {text}", "  ") for text in sentences(fields)]
+    items = [filled(f"* {text}", "  ") for text in sentences(fields).values()]
     return "\n\n".join([*blocks, "\n".join(items)]).strip()
 
 
@@ -68,7 +94,7 @@ def cell(member, attributes=()):
     for label in [*fields]:
         if label.startswith("ivar ") and label.split()[1] not in attributes:
             del fields[label]
-    return " ".join([inline(prose), *sentences(fields)])
+    return " ".join([inline(prose), *sentences(fields).values()])
 
 
 def field(cls, name):
@@ -79,10 +105,14 @@ def field(cls, name):
 
 
 def sentences(fields):
+    """The Markdown of each field that is not a common one, by its label."""
+    found = {}
     for label, text in fields.items():
         kind, name = label.split()
-        if text not in COMMON_ERRORS:
-            yield inline(f"Raises `{name}` {text}" if kind == "raises" else f"`{name}`: {text}")
+        sentence = f"Raises `{name}` {text}" if kind == "raises" else f"`{name}`: {text}"
+        if " ".join(sentence.split()).replace("``", "`") not in COMMON_FIELDS:
+            found[label] = inline(sentence)
+    return found
 
 
 def inline(text):
