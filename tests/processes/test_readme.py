@@ -121,6 +121,12 @@ class DocumentTests(SynchronousTestCase):
     def test_operations_security(self):
         self.assert_runs("docs/operations/security.md")
 
+    def test_operations_certificates(self):
+        self.assert_runs("docs/operations/certificates.md")
+
+    def test_operations_salvage(self):
+        self.assert_runs("docs/operations/salvage.md")
+
     def test_reference_guarantees(self):
         self.assert_runs("docs/reference/guarantees.md")
 

@@ -133,7 +133,9 @@ def internal_methods():
 
 def constructors(module, *names):
     classes = {name: pkgutil.resolve_name(f"{module}.{name}") for name in names}
-    return Sections({name: (signature(name, cls), entry(cls.__doc__)) for name, cls in classes.items()})
+    return Sections(
+        {name: (signature(name, cls), entry(cls.__doc__)) for name, cls in classes.items()}
+    )
 
 
 def parameters(path):
