@@ -22,14 +22,19 @@ exclude_patterns = [".*", "build", "dist", "kvtwist", "tests"]
 def add_navigation(app, docname, source):
     """Make the sidebar from the contents page, so that there is only one list of pages.
 
-    Sphinx warns of a page that the sidebar lacks, and that fails the build.
+    Sphinx warns of a page that the sidebar lacks, and that fails the build. The internals are
+    exempt if CONTRIBUTING.md links to them.
     """
+    if docname == "ARCHITECTURE" or docname.startswith("docs/internals/"):
+        if f"]({docname}.md)" in Path(app.srcdir, "CONTRIBUTING.md").read_text("utf-8"):
+            app.env.metadata[docname]["orphan"] = True
+        return
     if docname != root_doc:
         return
     source[0] += "\n```{toctree}\n:hidden:\nContents <docs/README>\n```\n"
     for section in Path(__file__).with_name("README.md").read_text("utf-8").split("\n## ")[1:]:
         caption = section.partition("\n")[0]
-        pages = "".join(f"docs/{page}\n" for page in re.findall(r"\]\((.*?)\.md\)", section))
+        pages = "".join(f"docs/{page}\n" for page in re.findall(r"\]\(([^)]*)\.md\)", section))
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n{pages}```\n"
 
 

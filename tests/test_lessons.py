@@ -1,4 +1,4 @@
-"""`make lessons` works, and the lessons tell what their table in the manual promises."""
+"""`make lessons` works, and the lessons tell and explain what they are meant to."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 RECORD = Path(__file__).resolve().parents[1] / "docs/start/lessons.py"
 
-NOTHING_LOST = ("None of them is missing.",)
+NOTHING_LOST = ("None of them is missing.", "the new leader has every write that was answered")
 TOLD = {
-    "election": NOTHING_LOST,
+    "election": (*NOTHING_LOST, "the number is called the term"),
     "frozen-node": NOTHING_LOST,
     "split-network": NOTHING_LOST,
     "unknown-outcome": ("it belongs to alice", "it still belongs to alice", "it belongs to bob"),

@@ -20,10 +20,24 @@ from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.testing import SimulatedCluster
 from kvtwist.wire.event_reader import EventReader
 
-HERE = Path(__file__).parent
 PAUSE_SECONDS = 0.02
 LONG_SECONDS = 0.5
 
+WHY_ELECTION = (
+    "All keys are divided into 16 partitions. Each partition has a leader, a node that takes all "
+    "its reads and writes. Two other nodes have copies, and follow the leader. If they hear "
+    "nothing from it, one of them becomes a candidate: it votes for itself, and asks the others "
+    "for their votes. With the votes of two of the three nodes, a majority, it is the new leader. "
+    "Elections are numbered, and the number is called the term."
+)
+WHY_NOTHING_LOST = (
+    "Each partition has three copies, on three nodes. Its leader answers a write only when two of "
+    "the three have it on their disks. A new leader needs the votes of two nodes, and a node votes "
+    "only for one whose copy is at least as new as its own. Two nodes have the write, and two "
+    "nodes vote. There are only three nodes, so at least one of the two nodes that voted has the "
+    "write. So the new leader has every write that was answered. Type a key above the ring to see "
+    "the way of a write."
+)
 WHY_LATE = (
     "The program had sent the write to a node that could not finish it. After a second it sent the "
     "write to another node. Each write has a number, so the cluster carries it out only once."
@@ -51,14 +65,6 @@ WHY_RUMOUR = (
     "others know that node-5 is alive, although they get no message from it. They do not need to "
     "trust their own ears alone. docs/internals/failure-detection.md explains it."
 )
-
-
-def why_nothing_is_lost() -> str:
-    """The paragraph of lessons.md."""
-    _, _, rest = (HERE / "lessons.md").read_text().partition("**Why no write is lost:** ")
-    paragraph = " ".join(rest.partition("\n\n")[0].split())
-    more = "Type a key above the ring to see the way of a write."
-    return f"{paragraph[0].upper()}{paragraph[1:]} {more}"
 
 
 class Writer:
@@ -109,7 +115,7 @@ class Writer:
             f"{self.failed or 'No'} write{'' if self.failed == 1 else 's'} failed. The program "
             f"reads all {len(self.acknowledged):,} keys that it has written. {len(lost) or 'None'} "
             f"of them {'are' if len(lost) > 1 else 'is'} missing.",
-            why_nothing_is_lost(),
+            WHY_NOTHING_LOST,
         )
 
 
@@ -117,6 +123,11 @@ def election(cluster: SimulatedCluster) -> None:
     """A leader dies, and another node takes its place"""
     writer = Writer(cluster)
     cluster.advance(3)
+    cluster.note(
+        "When a node dies, the others elect new leaders. An election takes less than a second. To "
+        'follow it, press "See it 10 times slower".',
+        WHY_ELECTION,
+    )
     cluster.node("node-2").kill()
     cluster.advance(5)
     cluster.node("node-2").start()

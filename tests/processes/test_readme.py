@@ -79,11 +79,14 @@ class DocumentTests(SynchronousTestCase):
 
     # `make test-django` runs "docs/guides/django-tasks.md", which needs Django 6.
 
-    def test_guides_flask(self):
-        self.assert_runs("docs/guides/flask.md")
+    def test_guides_flask_fastapi(self):
+        self.assert_runs("docs/guides/flask-fastapi.md")
 
-    def test_guides_fastapi(self):
-        self.assert_runs("docs/guides/fastapi.md")
+    def test_guides_worker_setup(self):
+        self.assert_runs("docs/guides/worker-setup.md")
+
+    def test_guides_testing_failures(self):
+        self.assert_runs("docs/guides/testing-failures.md")
 
     def test_guides_testing(self):
         self.assert_runs("docs/guides/testing.md")

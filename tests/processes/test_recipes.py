@@ -20,6 +20,7 @@ from tests.manual import block
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
 
 TASKS = "guides/common-tasks.md"
+FRAMEWORKS = "guides/flask-fastapi.md"
 LONG = "x" * 5000
 BAD_SETTINGS = (
     '{"page_size": 50}',
@@ -112,44 +113,29 @@ class TaskTests(RecipeCase):
         for job_id in ("", LONG, "\ud800", "nobody's"):
             self.assertEqual(status(job_id), ("unknown", None))
 
-    def test_a_reservation_is_repeated(self):
-        recipe = self.start("guides/production.md", "def reserve")  # reserves the seat for order-1
-        self.assertEqual(recipe.reserve("seat:7", "order-1"), "reserved")
-        self.assertEqual(recipe.reserve("seat:7", "order-2"), "taken")
-        with mock.patch.object(recipe.kv, "compare_and_set", side_effect=OutcomeUnknown):
-            self.assertIn("try again", recipe.reserve("seat:8", "order-2"))
+    def test_a_deposit_is_repeated(self):
+        recipe = self.start("guides/production.md", "def deposit")  # deposits 30 as p-1
+        self.assertEqual(recipe.deposit("p-1", 30), "deposited")
+        self.assertEqual(recipe.deposit("p-2", 5), "deposited")
+        self.assertEqual(self.kv.get("balance").value, b"35")
+        with mock.patch.object(recipe.kv, "transaction", side_effect=OutcomeUnknown):
+            self.assertIn("try again", recipe.deposit("p-3", 5))
 
 
 class FrameworkTests(RecipeCase):
     def test_flask(self):
-        browser = self.start("guides/flask.md", "def place_order").app.test_client()
-        form = {"email": "alice@example.org"}
-        self.assertEqual(browser.put(f"/orders/{LONG}", data=form).status_code, 400)
-        self.assertEqual(browser.put("/orders/7").status_code, 400)
-        self.assertEqual(browser.get("/banner").text, "Welcome\n")
-        self.begin_outage()
-        self.assertEqual(browser.put("/orders/7", data=form).status_code, 503)
-        self.assertEqual(browser.get("/banner").text, "Welcome\n")
+        self.assert_answers(self.start(FRAMEWORKS, "app = Flask").app.test_client())
 
     def test_fastapi(self):
-        app = self.start("guides/fastapi.md", "def place_order").app
+        with TestClient(self.start(FRAMEWORKS, "app = FastAPI").app) as browser:
+            self.assert_answers(browser)
 
-        def status(number, items):
-            order = {"email": "alice@example.org", "items": items}
-            return web.put(f"/orders/{number}", json=order).status_code
-
-        self.kv.put("config/limits", '{"items_max": 2}')
-        with TestClient(app) as web:
-            self.assertEqual((status(LONG, 1), status(1, -1)), (400, 422))
-            self.kv.put("config/limits", '{"item_max": 2}')
-            wait_until(lambda: app.state.config.invalid)
-            self.assertEqual(status(1, 3), 422)
-        with TestClient(app) as web:  # starts with the invalid value
-            self.assertEqual(status(1, 3), 503)
-            self.kv.put("config/limits", '{"items_max": 2}')
-            wait_until(lambda: status(1, 3) == 422)
-            self.begin_outage()
-            self.assertEqual(status(1, 1), 503)
+    def assert_answers(self, browser):
+        self.kv.put("email:alice", "alice@example.org")
+        for user, status in (("alice", 200), ("bob", 404), (LONG, 400)):
+            self.assertEqual(browser.post(f"/reminders/{user}").status_code, status)
+        self.begin_outage()
+        self.assertEqual(browser.post("/reminders/alice").status_code, 503)
 
 
 @skipUnless(find_spec("mypy"), "needs mypy")
