@@ -79,7 +79,7 @@ class PageTests(SynchronousTestCase):
 
         self.follow("Back up")
         self.at_desk("kvcli put after-the-backup lost")
-        shown = self.at_desk(block("operations/deployment.md", "for file in backups"))
+        shown = self.at_desk(block("operations/backup.md", "for file in backups"))
         self.assertIn(f"3 keys of 16 partitions, from cluster {before[:8]}", shown)
         self.exports += f"BACKUP={shown.split()[0]} DIGEST={shown.split()[-1]}\n"
         (restore,) = self.sections["Restore"]

@@ -1,4 +1,4 @@
-"""Packs the layers of disk.sh into images, as `docker save` would: ``python -m tests.vm.images ROOT``.
+"""Packs the layers of disk.sh into images, as `docker save` would. Its argument is their root.
 
 Only the Compose part runs the Dockerfile, because a build takes minutes under emulation.
 """

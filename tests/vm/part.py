@@ -27,7 +27,7 @@ class Part(TestCase):
 
     def choose_backup(self):
         """Set the variables of a restore to the oldest file, and return that file's cluster."""
-        shown = self.sh(block("operations/deployment.md", "for file in backups"))
+        shown = self.sh(block("operations/backup.md", "for file in backups"))
         line = r"(\S+) is sound: [1-9]\d* keys? .* cluster (\w+), .* digest (\w+)"
         self.assertRegex(shown, f"^{line}")
         file, cluster, digest = re.match(line, shown).groups()
