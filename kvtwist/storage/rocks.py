@@ -226,6 +226,9 @@ class RocksEngine:
         if database is None:
             return NOT_CACHED
         try:
+            # With `fetch`, rocksdict 0.3.29 leaks 32 bytes for each key that does not exist.
+            if not database.key_may_exist(key):
+                return None
             may_exist, value = database.key_may_exist(key, fetch=True)
         except rocksdict.DbClosedError:
             return NOT_CACHED  # another thread is reopening the database

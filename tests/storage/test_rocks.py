@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import stat
 import subprocess
@@ -12,7 +13,7 @@ from shutil import rmtree
 from types import SimpleNamespace
 from typing import Any
 
-from twisted.trial.unittest import SynchronousTestCase
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.errors import (
     ConfigurationError,
@@ -30,6 +31,18 @@ from tests.storage.contract import END, EngineContract, batch_of
 from tests.storage.standstill import committing, kept_pace, steps_during
 
 SLOW_BYTES_PER_SECOND = 100_000
+
+
+def allocated_bytes():
+    """What native code holds of the C heap. `tracemalloc` does not see it."""
+
+    class Info(ctypes.Structure):
+        _fields_ = (("counts", ctypes.c_size_t * 10),)
+
+    if not (mallinfo := getattr(ctypes.CDLL(None), "mallinfo2", None)):
+        raise SkipTest("this needs glibc 2.33")
+    mallinfo.restype = Info
+    return mallinfo().counts[7]  # uordblks
 
 
 class Directories(SynchronousTestCase):
@@ -208,6 +221,16 @@ class ReopeningTests(Directories):
         self.patch(self.engine, "_open", opened)
         self.engine.reopen()
         self.engine.commit(batch_of(("put", b"c", b"3")), sync=True)
+
+    def test_lookups_leak_no_memory(self) -> None:
+        """A leak would take at least 32 bytes for each call."""
+        for look_up in (self.engine.get_cached, self.engine.get):
+            for key in (b"a", b"absent"):
+                look_up(key)
+                before = allocated_bytes()
+                for _ in range(5000):
+                    look_up(key)
+                self.assertLess(allocated_bytes() - before, 16 * 5000, (look_up, key))
 
     def test_get_cached_while_the_database_is_closed(self) -> None:
         """While the database is closed, `get_cached` answers "not cached", and raises no error."""
