@@ -95,4 +95,5 @@ class Compose(Part):
             "cp ../contrib/docker/compose.yaml ."
         )
         self.assert_upgrades(block("operations/compose.md", "--force-recreate"), KVCLI)
+        self.assertTrue(self.sh("docker logs --since=3s writer"))
         self.assert_writes(self.sh("docker logs writer"), WRITER)

@@ -67,6 +67,10 @@ class Kubernetes(Part):
     def status(self):
         return json.loads(self.sh(f"{KVCLI} status --wait --timeout=5m --json 2>/dev/null"))
 
+    def assert_members(self, count):
+        names = {each["name"] for each in self.status()["nodes"]} - {None}
+        self.assertEqual(names, {f"kvtwist-{number}" for number in range(count)})
+
     def field(self, resource, path):
         return self.sh(f"kubectl get {resource} -o jsonpath='{{{path}}}'")
 
@@ -107,7 +111,7 @@ class Kubernetes(Part):
         forward, status = guide("port-forward").splitlines()
         self.sh(f"systemd-run --unit=forward -E HOME {forward}")
         self.machine.wait_until("journalctl -u forward | grep 'Forwarding from'")
-        self.assertRegex(self.sh(status), r"(?s)(kvtwist-\d [^\n]* yes .*){3}")
+        self.assertRegex(self.sh(status), r"(?s)(\nkvtwist-\d [^\n]* yes.*){3}")
         self.sh(status.replace("status", "put forwarded yes"))
         self.assertIn('"forwarded"', self.sh(status.replace("status", "export | cut -c-30")))
         self.sh("systemctl stop forward")
@@ -136,12 +140,13 @@ class Kubernetes(Part):
     def step_add_a_fourth_node(self):
         self.sh(f"sed -i 's/replicas: 3/replicas: 4/' {MANIFEST}; {APPLY}")
         self.wait_for("kvtwist-3")
-        self.assertEqual(len(self.status()["nodes"]), 4)
+        self.assert_members(4)
 
     def step_remove_the_fourth_node(self):
-        self.sh(guide("decommission"))
-        self.sh(f"sed -i 's/replicas: 4/replicas: 3/' {MANIFEST}\n" + guide("data-kvtwist-3"))
-        self.assertEqual(len(self.status()["nodes"]), 3)
+        self.sh("POD=kvtwist-3\n" + guide("decommission"))
+        self.sh(f"sed -i 's/replicas: 4/replicas: 3/' {MANIFEST}")
+        self.sh("POD=kvtwist-3\n" + guide("--for=delete"))
+        self.assert_members(3)
         self.check_writer()
 
     def step_lose_a_volume(self):
@@ -151,9 +156,9 @@ class Kubernetes(Part):
             f"mv /volumes/{lost.removeprefix('volume-')} /volumes/lost\n"
             "kubectl delete pod kvtwist-0; kubectl wait --for=create pod/kvtwist-0"
         )
-        self.sh("POD=kvtwist-0\n" + guide("KVNODE_REPLACE"))
+        self.sh("POD=kvtwist-0\n" + guide("KVNODE_REPLACE="))
         self.assertNotEqual(self.field("pvc/data-kvtwist-0", ".spec.volumeName"), lost)
-        self.assertEqual(len(self.status()["nodes"]), 3)
+        self.assert_members(3)
         self.check_writer()
 
     def step_renew_the_secret(self):

@@ -16,8 +16,8 @@ KERNEL = (
     "init_on_alloc=0 apparmor=0 audit=0 tsc=reliable"
 )
 QEMU = """
-qemu-system-x86_64 -accel tcg -icount shift=0 -smp 1 -m 5G -nic none -nodefaults -display none
--no-reboot -rtc clock=vm,base={now:%Y-%m-%dT%H:%M:%S} -device virtio-rng-pci
+qemu-system-x86_64 -accel tcg,tb-size=2000 -icount shift=0 -smp 1 -m 5G -nic none -nodefaults
+-display none -no-reboot -rtc clock=vm,base={now:%Y-%m-%dT%H:%M:%S} -device virtio-rng-pci
 -kernel ../system/vmlinuz -initrd ../system/initrd
 -drive if=virtio,format=raw,cache=unsafe,file=disk.img
 -chardev socket,id=agent,fd={agent}

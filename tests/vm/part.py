@@ -48,9 +48,9 @@ class Part(TestCase):
 
     def assert_upgrades(self, script, kvcli):
         """*script* takes all nodes from the last release to this one."""
-        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {LAST_RELEASE} on [^;]*$")
+        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {LAST_RELEASE} [^;]*$")
         self.sh(script)
-        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {__version__} on [^;]*$")
+        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {__version__} [^;]*$")
 
     def assert_no_job_is_lost(self, restart, billing):
         """Each job is done once, and the script *restart* interrupts only the long one.

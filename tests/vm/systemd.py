@@ -53,7 +53,9 @@ class Systemd(Part):
     def step_upgrade_under_load(self):
         self.start_writer()
         self.assert_upgrades(block("operations/upgrades.md", "pip install"), "kvcli")
-        self.sh("systemctl is-active writer; systemctl stop writer")
+        before = self.writer_log()
+        self.sh("sleep 2; systemctl stop writer")
+        self.assertNotEqual(self.writer_log(), before)
         self.assert_writes(self.writer_log(), WRITER)
         self.sh("kvcli delete --prefix written: --yes")  # the next writer uses the same keys
 
