@@ -435,6 +435,13 @@ def test_each_task_gets_what_the_import_of_its_module_sets(arguments, language, 
     assert warned == ([] if language == "de" else ["Django's active language"])
 
 
+def test_a_project_without_a_time_zone(jobs):
+    with override_settings(USE_TZ=False, TIME_ZONE=None):
+        result = shop.trace_id.enqueue()
+        drain()
+        assert outcome(result) == ("SUCCESSFUL", 1, [])
+
+
 def test_keep_context(jobs, start_worker):
     ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(2)]
     assert start_worker("--until-empty", "--keep-context", "--no-watchdog").wait() == 0

@@ -183,5 +183,13 @@ def _names_of_variables() -> Iterator[str]:
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     for name, (module, function) in _DJANGO_GETTERS.items():
         get = getattr(sys.modules.get(module), function, None)
-        if get and getattr(settings, "configured", False) and get() != Context().run(get):
+        if get and getattr(settings, "configured", False) and _depends_on_context(get):
             yield name
+
+
+def _depends_on_context(get: Callable[[], object]) -> bool:
+    """Whether *get* has another result in an empty context. If it fails, no job can miss that."""
+    try:
+        return get() != Context().run(get)
+    except Exception:  # as with TIME_ZONE = None
+        return False

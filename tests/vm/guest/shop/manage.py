@@ -6,7 +6,8 @@ from django.core.management import execute_from_command_line
 settings.configure(
     INSTALLED_APPS=["kvtwist.django"],
     TASKS={"default": {"BACKEND": "kvtwist.django.tasks.KvtwistBackend"}},
-    TIME_ZONE=None,
+    TIME_ZONE=None,  # the machine has no zone files
+    USE_TZ=False,
 )
 if __name__ == "__main__":
     execute_from_command_line()
