@@ -2,7 +2,8 @@
 
 Keys with a TTL, locks, jobs and clients are new each time, so whatever a node keeps for one of them
 adds up. A node keeps a client's retry session for ten minutes, so a run must be longer than that.
-RocksDB's block cache fills last. With a smaller one, memory is level sooner.
+RocksDB's block cache fills late, unless it is small. The cache of scanned ranges takes over a
+million calls.
 """
 
 from __future__ import annotations
