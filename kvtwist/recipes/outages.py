@@ -20,6 +20,19 @@ RETRY_SECONDS_MAX: Final = 1.0
 _Result = TypeVar("_Result")
 
 
+def stops_waiting(kv: KV) -> bool:
+    """Return whether a worker or schedule must give its cluster up, and log why.
+
+    The error that it then raises may name only a node that is down.
+    """
+    if kv.links.may_recover(0):
+        return False
+    if not kv.links.is_stopped:
+        why = "most nodes refuse this client, as after a restore"
+        kv.links.log.report("no longer waiting for the cluster:", why)
+    return True
+
+
 async def wait_for_change(kv: KV, key: bytes, version: int, end_seconds: float) -> Record | None:
     """Wait for another version of *key*. At *end_seconds*, raise `TimeoutError` or the outage."""
     seconds = end_seconds - kv.seconds()

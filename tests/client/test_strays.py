@@ -155,6 +155,20 @@ class StrayTests(StrayCase):
         self.assert_follow([followers], self.own)
         self.assertEqual(followers.client._kv.successor._clients, [])
 
+    def test_a_worker_and_a_schedule_say_why_they_stop_waiting(self):
+        client, lines = self.own.client(*ALL), []
+        self.patch(client._kv.links.log, "report", lambda *words: lines.append(" ".join(words)))
+        runs = client.queue("a").work(print), client.queue("b").repeat("tick", 1, "")
+        self.network.run(1)
+        self.stop(*ALL)
+        self.network.run(10)
+        self.assertNotIn("restore", str(lines))
+        self.restore()
+        self.network.run(20)
+        for each in runs:
+            self.failureResultOf(each, Unavailable)
+        self.assertEqual(str(lines).count("as after a restore"), 2)
+
     def test_a_stray_after_a_restore(self):
         one, three, restored = self.followers(3), self.followers(), self.restore()
         self.assert_follow([one, three], restored)

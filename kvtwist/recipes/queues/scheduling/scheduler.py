@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 
 from kvtwist.api.operations import Condition, Enqueue, Operation, Put, checked_bytes
 from kvtwist.errors import ConditionsFailed, InvalidValue, KvtwistError, Refused, Unavailable
-from kvtwist.recipes.outages import RETRY_SECONDS_MAX
+from kvtwist.recipes.outages import RETRY_SECONDS_MAX, stops_waiting
 from kvtwist.recipes.queues.enqueue import commit_jobs
 from kvtwist.recipes.queues.finding.clock import STEP_SECONDS
 from kvtwist.recipes.queues.inspection import located, version_of_value
@@ -110,7 +110,7 @@ class Scheduler:
                 except ConditionsFailed:
                     seconds = 0.0  # another process was faster
                 except KvtwistError as error:
-                    if isinstance(error, Refused | InvalidValue) or not kv.links.may_recover(0):
+                    if isinstance(error, Refused | InvalidValue) or stops_waiting(kv):
                         raise
                     self._log_wait(f"the cluster: {error}")
                     seconds = kv.random() * RETRY_SECONDS_MAX

@@ -21,6 +21,7 @@ from kvtwist.recipes.outages import (
     RETRY_SECONDS,
     RETRY_SECONDS_MAX,
     pause_up_to,
+    stops_waiting,
 )
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.recipes.queues.finding.finder import PATIENT_SECONDS, Where
@@ -254,7 +255,7 @@ class Worker:
                 attempt = None
             except KvtwistError as error:
                 # A worker may start before its cluster. But it cannot follow into a restored one.
-                if isinstance(error, Refused) or not kv.links.may_recover(0):
+                if isinstance(error, Refused) or stops_waiting(kv):
                     raise
                 if not self._is_cut_off:
                     self._report(f"waiting for the cluster of {source.what}:", str(error))
