@@ -123,6 +123,10 @@ class SystemdTests(Properties, SynchronousTestCase):
         self.assertIn("systemctl stop", calls(self.restore[0]))
         self.assertNotIn("systemctl stop", calls(self.restore[0], "root@kv3"))
 
+    def test_only_a_complete_restore_says_so(self):
+        self.assertIn("restored", calls(self.restore[0]))
+        self.assertNotIn("restored", calls(self.restore[0], "restore - "))
+
     def test_failed_starts_are_reported_and_repeated(self):
         for name in ("kvtwist", "kvtwist-proxy@"):
             service = unit(name)["Service"]

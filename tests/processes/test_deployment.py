@@ -90,6 +90,7 @@ class PageTests(SynchronousTestCase):
         self.assertEqual(self.at_desk("kvcli get after-the-backup").strip(), "lost")
         cut_off = restore.replace('< "$BACKUP"', '< <(head -c 100 "$BACKUP")')
         self.assertRaises(AssertionError, self.at_desk, cut_off)
+        self.hosts.run("kv4", "ls -d /var/lib/kvtwist/data.old-*")
         self.assert_cannot_bootstrap(ALL)
         self.hosts.run("kv3", "rm -r /var/lib/kvtwist")  # as on a host that has never run a node
         self.follow("Restore", "Start")

@@ -68,11 +68,9 @@ def without_repeats(docstring, title, original):
     known = sentences(theirs.fields)
     shared = [label for label, text in sentences(fields).items() if known.get(label) == text]
     names = [f"`{label.split()[1]}`" for label in shared]
-    if prose.split() == theirs.prose.split():
+    if prose.split() == theirs.prose.split() and "\n" in prose.strip():
         prose = f"Works like `{title}`."
-        if names:
-            prose += f" That entry describes {joined(names)}."
-    elif names:
+    if names:
         prose += f"\n\nSee `{title}` for {joined(names)}."
     return str(Docstring(prose, {label: fields[label] for label in fields if label not in shared}))
 

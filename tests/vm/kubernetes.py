@@ -143,9 +143,9 @@ class Kubernetes(Part):
         self.assert_members(4)
 
     def step_remove_the_fourth_node(self):
-        self.sh("POD=kvtwist-3\n" + guide("decommission"))
+        self.sh("LAST_POD=kvtwist-3\n" + guide("decommission"))
         self.sh(f"sed -i 's/replicas: 4/replicas: 3/' {MANIFEST}")
-        self.sh("POD=kvtwist-3\n" + guide("--for=delete"))
+        self.sh("LAST_POD=kvtwist-3\n" + guide("--for=delete"))
         self.assert_members(3)
         self.check_writer()
 

@@ -181,15 +181,16 @@ def _names_of_variables() -> Iterator[str]:
         if not (is_empty or isinstance(value, decimal.Context) or variable.name == _ASGIREF):
             yield variable.name
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if not getattr(settings, "configured", False):
+        return
     for name, (module, function) in _DJANGO_GETTERS.items():
         get = getattr(sys.modules.get(module), function, None)
-        if get and getattr(settings, "configured", False) and _depends_on_context(get):
+        if get and _result_or_none(get) != Context().run(_result_or_none, get):
             yield name
 
 
-def _depends_on_context(get: Callable[[], object]) -> bool:
-    """Whether *get* has another result in an empty context. If it fails, no job can miss that."""
+def _result_or_none(get: Callable[[], object]) -> object:
     try:
-        return get() != Context().run(get)
+        return get()
     except Exception:  # as with TIME_ZONE = None
-        return False
+        return None
