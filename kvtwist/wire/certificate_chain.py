@@ -78,11 +78,9 @@ class Chain:
     def _change_fault(self, old: Chain, is_public: Callable[[], bool], is_node: bool) -> str | None:
         lost = sorted(name for name in old._names if not self._covers(name))
         if lost and not is_node:  # a node's clients expect only `NODE_HOST`, which it checks itself
-            fault = f"the certificate lacks names that clients may use: {', '.join(lost)}"
-            return f"{fault}{_FORCE}; issue it with all names of the earlier one"
+            return f"the certificate lacks names that clients may use: {', '.join(lost)}"
         if old._may_serve and not self._may_serve:
-            fault = "the certificate lacks the extended key usage serverAuth"
-            return f"{fault}{_FORCE}; issue a certificate for a server"
+            return "the certificate lacks the extended key usage serverAuth"
         if old._is_self_signed:  # each renewal needs a change at the clients
             return None
         # A node trusts only the CAs in its file, so a root that both files lack does not link them.
@@ -90,11 +88,9 @@ class Chain:
             self._authorities, old._present if is_node else old._authorities
         )
         if not is_linked:
-            fault = "it has no CA in common with the earlier file"
-            cure = "use the earlier CA, or see docs/operations/certificates.md#replace-the-ca"
-            return None if is_public() else f"{fault}{_FORCE}; {cure}"
+            return None if is_public() else "it has no CA in common with the earlier file"
         if old._issuers and not self._issuers and not any(map(self._issuer.matches, old._roots)):
-            return f"it lacks the certificate of its intermediate CA{_FORCE}; append that one"
+            return "it lacks the certificate of its intermediate CA"
         return None
 
     def _covers(self, name: str) -> bool:
@@ -139,14 +135,15 @@ def renewal_fault(
     :param is_public: returns whether clients can be expected to trust the CA of *new* anyway.
     """
     if isinstance(new, UnreadableChain):
-        return f"{new.date_fault()}: only a restart accepts such a file; issue a well-formed one"
+        return f"{new.date_fault()}: only a restart accepts such a file"
     if fault := new.date_fault():
-        return f"{fault}; install a certificate that is valid now, or correct the clock"
+        return fault
     if not isinstance(old, Chain):  # `start_warning` has said so
         return None
     if old.date_fault():  # no client is left to lose
         return None
-    return new._change_fault(old, is_public, is_node)
+    fault = new._change_fault(old, is_public, is_node)
+    return fault and fault + _FORCE
 
 
 def key_fault(pem: bytes) -> str | None:
@@ -158,7 +155,7 @@ def key_fault(pem: bytes) -> str | None:
     except _UNREADABLE:  # this only explains: OpenSSL refuses a key that does not fit
         return None
     if not any(fits):
-        return "its private key belongs to another certificate; put a matching pair into the file"
+        return "its private key belongs to another certificate"
     if not fits[0]:
         return "its chain is in the wrong order: put the key's own certificate before those of CAs"
     return None

@@ -57,7 +57,6 @@ class SalvageTests(SalvageCase):
         self.stop_during(Attempt, "_decide")
         found = self.salvage(self.disk(1))
         self.assertIn("transactions may be torn", self.warnings[0])
-        self.assertIn("check that your data is consistent", self.warnings[0])
         self.assertEqual(self.restored(self.KEYS), dict.fromkeys(self.KEYS, b"1"))
         said = _as_object(Path("f"), 0, found)
         self.assertEqual(said["in_doubt"], [{"key": "key-c"}])  # the home has the other two

@@ -42,7 +42,6 @@ class UncheckedTests(DurableCase):
     def assert_unknown(self, survey, note):
         status = status_object(survey)
         self.assertEqual(status["summary"]["level"], "warn")
-        self.assertIn("If this lasts, ", status["summary"]["more"])
         self.assertIn(note, status["notes"])
         self.assertEqual(_missing(survey), note)
 

@@ -114,9 +114,7 @@ class SharedChecks:
             (good.key_pem + middle.pem + good.pem, "wrong order"),
             (other.key_pem + good.pem + middle.pem, "belongs to another certificate"),
         ):
-            error = self.replace(data)
-            self.assertIn(says, error)
-            self.assertRegex(error, "[:;] (install|issue|use|append|put) ")
+            self.assertIn(says, self.replace(data))
         self.assertEqual(self.replace(server(root, hosts=["*.EXAMPLE"]).file(root)), "")
 
     def test_a_file_that_cannot_be_checked_is_refused(self):

@@ -95,8 +95,7 @@ def _lines(file: Path, file_bytes: int, salvaged: Salvaged, columns_max: int | N
     in_doubt = [f"  {field_of(key)}" for key in salvaged.in_doubt]
     if in_doubt:
         about = "In doubt: these keys lack the changes of transactions that may have committed."
-        advice = "After the restore, compare them with the other keys of those transactions."
-        in_doubt = [about, *in_doubt, "", advice, ""]
+        in_doubt = [about, *in_doubt, ""]
     return [
         *table(("PARTITION", "NODE", "DIRECTORY", "WRITES"), rows, columns_max),
         "",

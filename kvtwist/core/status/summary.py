@@ -278,7 +278,7 @@ def _why_stuck(stuck: Sequence[Verdict], members: Mapping[str, str]) -> str:
     if causes:
         causes += (f"{each}." for each in _troubles(members))
     if not causes or any(STALL_CAUSES in each.trouble for each in stuck):
-        causes.append(f"Probably {STALL_CAUSES}. Check the disks and logs of the nodes.")
+        causes.append(f"Probably {STALL_CAUSES}.")
     return " ".join(causes)
 
 

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.text import printable
-
-_ADVICE: Final = {
-    "disk": "see docs/operations/runbooks.md#a-disk-cannot-be-checked",
-    "clock": "check the load and the network of that node",
-}
 
 
 class Unchecked(NamedTuple):
@@ -44,5 +39,4 @@ def with_unchecked(summary: Summary, unchecked: Sequence[Unchecked]) -> Summary:
         return summary
     first = unchecked[0]
     text = f"Everything can be read and written, but {first.fact}."
-    more = f"The check has failed: {printable(first.why)}. If this lasts, {_ADVICE[first.part]}."
-    return Summary("warn", text, more)
+    return Summary("warn", text, f"The check has failed: {printable(first.why)}.")

@@ -374,8 +374,7 @@ class Salvage:
         if may_be_torn:
             self._warn(
                 "transactions may be torn, because not every partition is complete: one partition "
-                "can have their changes and another lack them, also for keys that are not in "
-                "doubt. After the restore, check that your data is consistent"
+                "can have their changes and another lack them, also for keys that are not in doubt"
             )
         return Salvaged(header, sources, keys, writer.finish(), sorted(self._in_doubt), may_be_torn)
 

@@ -18,7 +18,6 @@ class LeaderTests(EvidenceCase):
         self.cluster.run(4.0)
         text = self.said(status, PEERS, False)["summary"]["text"]
         self.assertIn(f"{USABLE} node-3 answers, but stores no new entries", text)
-        self.assertIn("check its disk and its log", text)
         self.assertEqual(self.figures(), (PARTITIONS - 1, 1))
 
     def test_wrong_advertise(self):
