@@ -18,6 +18,8 @@ from pathlib import Path
 from hypothesis import HealthCheck, settings
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.references.docstrings import headings_in
+
 CHECKOUT = Path(__file__).resolve().parents[1]
 PACKAGE = CHECKOUT / "kvtwist"
 
@@ -176,11 +178,7 @@ def texts(*folders: str) -> dict[str, str]:
 def pages_and_anchors():
     """The text of each page, and each page with the anchor of each of its headings."""
     pages = {CHECKOUT / path: text for path, text in texts("docs").items() if ".md" in path}
-    return pages, {
-        (page, re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-"))
-        for page, text in pages.items()
-        for heading in re.findall(r"^#+ (.*)$", text, re.M)
-    }
+    return pages, {(page, anchor) for page, text in pages.items() for anchor in headings_in(text)}
 
 
 class DocumentTests(SynchronousTestCase):

@@ -9,6 +9,7 @@ name of a class in backticks links to its entry.
 import inspect
 import re
 import textwrap
+from collections import Counter
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -129,9 +130,10 @@ def link_to_page(found):
 
 
 def link_to_entry(found):
-    if found[1] not in headings("reference/api.md").values():
-        return found[0]
-    return f"[{found[0]}](#{anchor(found[1])})"
+    for anchor, title in headings("reference/api.md").items():
+        if title == found[1]:
+            return f"[{found[0]}](#{anchor})"
+    return found[0]
 
 
 def headings(page):
@@ -141,12 +143,13 @@ def headings(page):
 
 @cache
 def headings_in(text):
-    titles = re.findall(r"(?m)^#+ (.*)", re.sub(r"(?s)```.*?```", "", text))
-    return {anchor(title): title for title in titles}
-
-
-def anchor(title):
-    return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+    """The titles in Markdown, by their anchors. An anchor that repeats gets a number."""
+    titles, counts = {}, Counter()
+    for title in re.findall(r"(?m)^#+ (.*)", re.sub(r"(?s)```.*?```", "", text)):
+        anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+        titles[f"{anchor}-{counts[anchor]}" if counts[anchor] else anchor] = title
+        counts[anchor] += 1
+    return titles
 
 
 def filled(text, indent="", width=120):
