@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 CHECKOUT = Path(__file__).resolve().parent.parent
 
 
-def measured(section, row, path="docs/reference/performance.md"):
-    """The medians in each table row of *section* that is named *row*, from left to right."""
+def measured(section, row, path="docs/reference/performance.md", word=0):
+    """One word of each cell, by default its median, in the rows of *section* named *row*."""
     page = (CHECKOUT / path).read_text("utf-8")
     (text,) = (each for each in page.split("\n## ") if each.startswith(f"{section}\n"))
     lines = (each for each in text.splitlines() if each.startswith(f"| {row} |"))
-    return [[cell.split()[0] for cell in line.split("|")[2:-1]] for line in lines]
+    return [[cell.split()[word].strip("*") for cell in line.split("|")[2:-1]] for line in lines]
 
 
 class FigureTests(SynchronousTestCase):
@@ -27,7 +27,7 @@ class FigureTests(SynchronousTestCase):
             *("Put, 1 in flight", "Put, 64 in flight", "Get, 64 in flight"),
             *("Transaction, 64 in flight", "Atomic read of ten keys"),
         ):
-            ratios, rates = measured("Throughput", row)
+            [rates], [ratios] = measured("Throughput", row), measured("Throughput", row, word=-1)
             self.assert_says(f"| {row} | {rates[0]} | {ratios[0]} | {rates[3]} | {ratios[3]} |")
 
     def test_latency(self):
