@@ -67,7 +67,7 @@ class Compose(Part):
         self.sh(restore)
         self.assertEqual(self.sh(f"{KVCLI} get user/42"), "alice")
 
-    def step_the_new_cluster_is_backed_up_at_once(self):
+    def step_the_new_cluster_is_backed_up_within_minutes(self):
         self.machine.wait_until("[ $(ls backups/*.backup | wc -l) = 2 ]")
         files = self.sh("ls backups").split()
         self.assertEqual([self.old_cluster in each for each in files], [True, False])

@@ -80,7 +80,7 @@ class Systemd(Part):
         self.sh("cd /srv/shop; .venv/bin/python -c 'import manage, mail; mail.send.enqueue()'")
         self.machine.wait_until(f"ssh kv2 journalctl -u {unit} | grep 'mail begun'")
         self.on("kv2", f"systemctl reload {unit}")
-        self.machine.wait_until(f"ssh kv2 systemctl show -p NRestarts {unit} | grep =1")
+        self.machine.wait_until(f"ssh kv2 systemctl show -p NRestarts {unit} | grep '=1$'")
         log = self.on("kv2", f"systemctl stop {unit}; journalctl -u {unit}")
         self.assertEqual(
             re.findall(r"mail \w+|Reloaded", log), ["mail begun", "Reloaded", "mail sent"]
