@@ -69,9 +69,10 @@ def without_repeats(docstring, title, original):
     known = sentences(theirs.fields)
     shared = [label for label, text in sentences(fields).items() if known.get(label) == text]
     names = [f"`{label.split()[1]}`" for label in shared]
-    if prose.split() == theirs.prose.split() and "\n" in prose.strip():
-        prose = f"Works like `{title}`."
-    if names:
+    is_worth_a_link = "\n" in prose.strip()  # a single line is as short as the reference
+    if prose.split() == theirs.prose.split() and is_worth_a_link:
+        prose = f"Works like `{title}`" + (f", also for {joined(names)}." if names else ".")
+    elif names:
         prose += f"\n\nSee `{title}` for {joined(names)}."
     return str(Docstring(prose, {label: fields[label] for label in fields if label not in shared}))
 
