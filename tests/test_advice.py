@@ -1,16 +1,16 @@
 """The advice after an unknown outcome is true, and the same everywhere."""
 
-import contextlib
 import re
 from pathlib import Path
+from random import Random
 
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 import kvtwist
 from kvtwist.cli.run import explain
-from kvtwist.client import Condition, Increment, Put
-from kvtwist.errors import OutcomeUnknown, VersionMismatch
+from kvtwist.client import Client, Condition, Increment, Put
+from kvtwist.errors import OutcomeUnknown
 from kvtwist.http.consul import replies
 from kvtwist.redis import failures
 from kvtwist.testing import SimulatedCluster
@@ -31,16 +31,19 @@ def deposit(client):
 
 
 class LateWriteTests(SynchronousTestCase):
-    """The network holds a write back until its caller has given up, and has read the key."""
+    """The network holds a write back until its caller has given up, and the key has been read."""
 
     def balances(self, write, then):
-        """The final values of the runs in which a read has missed the write."""
-        runs = (self.balance(seed, write, then) for seed in range(6))
-        return {balance for balance in runs if balance is not None}
+        """The final values of several runs."""
+        return {self.balance(seed, write, then) for seed in range(6)}
 
     def balance(self, seed, write, then):
         with SimulatedCluster(nodes=3, seed=seed) as cluster:
-            client, later = cluster.client(), cluster.client()
+            # The reader has its own machine, which the cut does not reach.
+            later = Client(
+                cluster._network.boot("127.0.1.2"), cluster.addresses, random=Random(seed).random
+            )
+            client = cluster.client()
             for key in ("balance", "payment:1"):  # opens the sessions
                 cluster.run(client.increment(key))
                 cluster.run(client.delete(key))
@@ -48,22 +51,20 @@ class LateWriteTests(SynchronousTestCase):
             cluster.cut("client")
             error = self.assertRaises(OutcomeUnknown, cluster.run, writing)
             self.assertIn("may still be applied after you have read the key", error.advice)
-            cluster.mend()
-            if cluster.run(later.get("balance")) is not None:
-                return None
+            self.assertIsNone(cluster.run(later.get("balance")))
             if then is not None:
-                with contextlib.suppress(VersionMismatch):
-                    cluster.run(then(later))
+                cluster.run(then(later))
+            cluster.mend()
             cluster.advance(10)
             record = cluster.run(later.get("balance"))
             return record.value if record else b"never applied"
 
     def test_it_is_applied_after_the_read(self):
         for write in (increment, compare_and_set, deposit):
-            self.assertIn(b"30", self.balances(write, None))
+            self.assertEqual(self.balances(write, None), {b"30"})
 
     def test_a_repetition_without_a_condition_counts_twice(self):
-        self.assertIn(b"60", self.balances(increment, increment))
+        self.assertEqual(self.balances(increment, increment), {b"60"})
 
     def test_a_condition_lets_one_attempt_succeed(self):
         self.assertEqual(self.balances(deposit, deposit), {b"30"})
@@ -72,7 +73,7 @@ class LateWriteTests(SynchronousTestCase):
         late = self.balances(
             lambda client: client.put("balance", "30"), lambda client: client.put("balance", "31")
         )
-        self.assertIn(b"30", late)
+        self.assertEqual(late, {b"30"})
 
 
 class TextTests(SynchronousTestCase):
