@@ -4,7 +4,7 @@ Start nodes with ``twistd -n kvnode``, talk to them with ``kvcli`` or `kvtwist.c
 run one inside your own Twisted program with `kvtwist.service.Node`.
 """
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 
 def is_compiled() -> bool:
