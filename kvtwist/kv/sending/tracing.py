@@ -115,6 +115,12 @@ class Trace:
         if self.partition is None and self._leaders.partitions:
             self.note_key(self.key, 1, None, inf)
 
+    def name_key(self, key: bytes) -> None:
+        """Name *key* with its own partition and node, instead of those that answered last."""
+        self.key = key
+        if self._leaders.partitions:
+            self.note_key(key, 1, None, inf)
+
     def named(self, error: _Error) -> _Error:
         """Return a copy of *error* that names this call. Other calls may share the original."""
         if not isinstance(error, (NotDone, OutcomeUnknown)) or error is self.function_error:
