@@ -16,8 +16,8 @@ from tests import run
 MODULES = {
     "cli": "commands",
     "cli.cluster": "replicated_status status",
-    "client": "arguments bulk_requests dead_keys exactly_once lifetime operations prefixes "
-    "ranges results sessions transactions",
+    "client": "arguments atomic_read_errors bulk_requests dead_keys exactly_once lifetime "
+    "operations prefixes ranges results sessions transactions",
     "client.routing": "retries slow_links",
     "core": "ring",
     "core.cluster": "groups meta topology",
@@ -39,8 +39,8 @@ MODULES = {
     "processes": "attacks quick_start",
     "redis": "atomicity",
     "simulation.raft": "simulation",
-    "storage": "backup bitflips check crashes frames logs range_cache record_cache snapshots "
-    "states store watermarks worker",
+    "storage": "backup bitflips check crashes frames logs range_cache record_cache scan_work "
+    "snapshots states store watermarks worker",
     "testing": "memory_engine cluster machines",
     "wire": "commands handshake request_id values",
     "wire.amp": "arguments boxes codec",

@@ -17,6 +17,11 @@ import kvtwist
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 
+INLINED = {"all", "any", "next", "sum"}
+"""mypyc compiles these calls of a generator expression to a loop, which can end early."""
+READS_ALL = {"bytes", "dict", "frozenset", "list", "max", "min", "set", "sorted", "tuple"}
+METHODS_THAT_READ_ALL = {"extend", "join", "update"}
+
 
 def listed() -> set[str]:
     """The modules that are to be compiled."""
@@ -46,6 +51,46 @@ def wrong_with(made: type, compiled: set[str]) -> list[str]:
     if made.__module__ in compiled:
         return [f"{made} is built upon {base}" for base in bases if base.__module__ not in compiled]
     return [f"{made} is built upon {base}" for base in bases if base.__module__ in compiled]
+
+
+def eager_generators(source: str) -> list[int]:
+    """The lines of the generator expressions that look lazy, but that mypyc turns into lists."""
+    nodes = [*ast.walk(ast.parse(source))]
+    harmless = set()
+    for node in nodes:
+        match node:
+            case ast.Starred(value):
+                harmless.add(value)
+            case ast.Call(ast.Name(name), [first, *_]) if name in INLINED | READS_ALL:
+                harmless.add(first)
+            case ast.Call(ast.Attribute(attr=name), [first]) if name in METHODS_THAT_READ_ALL:
+                harmless.add(first)
+    return [
+        each.lineno for each in nodes if isinstance(each, ast.GeneratorExp) and each not in harmless
+    ]
+
+
+class GeneratorTests(SynchronousTestCase):
+    def test_compiled_modules_have_no_eager_ones(self) -> None:
+        found = [
+            f"{name}:{line}"
+            for name in sorted(listed())
+            if not name.startswith(("kvtwist.kv.sending.", "kvtwist.node.replication.host"))
+            for line in eager_generators(inspect.getsource(import_module(name)))
+        ]
+        self.assertEqual(found, [], "use `yield` or `map` to be lazy, and otherwise write a list")
+
+    def test_refused_forms(self) -> None:
+        for form in (
+            *("return {}", "found = {}", "yield from {}", "for y in {}: break", "1 in {}"),
+            *("islice({}, 1)", "merge(a, {})", "next(iter({}))", "next(a, {})", "self.any({})"),
+            "any(y for y in {})",
+        ):
+            self.assertEqual(eager_generators(form.format("(f(x) for x in xs)")), [1], form)
+
+    def test_allowed_forms(self) -> None:
+        for form in ("any({})", "next({}, None)", "sorted({}, key=g)", "b''.join({})", "[*{}]"):
+            self.assertEqual(eager_generators(form.format("(f(x) for x in xs)")), [], form)
 
 
 class ListTests(SynchronousTestCase):

@@ -155,13 +155,13 @@ class Group:
 
     def settled(self) -> Group:
         """The row after its group has the wanted voters, and no other."""
-        voters = (each for each in self.replicas if each.role != LEAVING)
+        voters = [each for each in self.replicas if each.role != LEAVING]
         return replace(self, replicas=tuple(each._replace(role=VOTER) for each in voters))
 
 
 def replicas_at(member: str, groups: Mapping[int, Group]) -> dict[int, int]:
     """The replicas that *member* has, by group."""
-    ids = ((id, group.replica_of(member)) for id, group in groups.items())
+    ids = [(id, group.replica_of(member)) for id, group in groups.items()]
     return {id: replica for id, replica in ids if replica is not None}
 
 

@@ -250,7 +250,7 @@ class Witness:
     def trouble(self) -> str:
         """Why this node refuses a member; empty if it refuses none."""
         members = self._cluster.topology.members if self._cluster.topology else ()
-        found = (self.diverged.get(each.identity) for each in members)
+        found = [self.diverged.get(each.identity) for each in members]
         return next((f"{each.why}: see kvcli status" for each in found if each), "")
 
     # -- Raft messages --------------------------------------------------------------------------
@@ -337,8 +337,8 @@ class Witness:
 
     def _diverge(self, theirs: Handshake, identity: str) -> None:
         members = self._cluster.founded().members
-        names = (each.name for each in members if each.identity in (identity, served_id(identity)))
-        name = next(names, "a former member")
+        names = [each.name for each in members if each.identity in (identity, served_id(identity))]
+        name = names[0] if names else "a former member"
         why = (
             f"{self._cluster.me.name} and {theirs.name} have diverged, because {name} ran from an "
             "old copy of its data directory"

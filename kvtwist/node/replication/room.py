@@ -138,7 +138,7 @@ class Room:
         }
         allowed_bytes = min(sorted(rooms.values())[-majority(len(voters)) :], default=_UNLIMITED)
         if size_bytes > allowed_bytes:
-            short = names(name for name, room in rooms.items() if room < size_bytes)
+            short = names([name for name, room in rooms.items() if room < size_bytes])
             what = f"a write of {size_bytes:,} bytes" if allowed_bytes else "more data"
             return DiskFull(
                 f"too little disk space on {short} for {what}: delete keys, let them expire, "
