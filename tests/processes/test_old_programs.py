@@ -74,6 +74,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_7_0(self):
         self.check_with_recipes("0.7.0")
 
+    def test_0_8_0(self):
+        self.check_with_recipes("0.8.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -171,13 +174,17 @@ class GatewayData040Tests(GatewayData020Tests):
     stored = Stored("0.4.0")
 
 
-class GatewayData050Tests(GatewayData020Tests):
+class GatewayData050Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.5.0")
 
 
-class GatewayData060Tests(GatewayData020Tests):
+class GatewayData060Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.6.0")
 
 
-class GatewayData070Tests(GatewayData020Tests):
+class GatewayData070Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.7.0")
+
+
+class GatewayData080Tests(GatewayData020Tests):
+    stored = Stored("0.8.0")

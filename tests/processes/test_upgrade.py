@@ -1,4 +1,7 @@
-"""Real nodes of each release are upgraded one by one, under load."""
+"""Real nodes are upgraded one by one, under load.
+
+They begin with the first release of each cluster version, and with the last release.
+"""
 
 from __future__ import annotations
 
@@ -203,16 +206,8 @@ class From040Tests(From020Tests):
     cluster_version = 5
 
 
-class From050Tests(From040Tests):
-    release = "0.5.0"
-
-
-class From060Tests(From040Tests):
-    release = "0.6.0"
-
-
-class From070Tests(From040Tests):
-    release = "0.7.0"
+class From080Tests(From040Tests):
+    release = "0.8.0"
 
 
 class From010Tests(UpgradeCase):

@@ -518,3 +518,31 @@ class Gateways070Tests(Gateways040Tests):
 
 class Accused070Tests(Accused060Tests):
     stored = Stored("0.7.0")
+
+
+class Directories080Tests(Directories040Tests):
+    stored = Stored("0.8.0")
+
+
+class SharedLog080Tests(SharedLog040Tests):
+    stored = Stored("0.8.0")
+
+
+class Sealed080Tests(Sealed040Tests):
+    stored = Stored("0.8.0")
+
+
+class HalfSwitched080Tests(HalfSwitched040Tests):
+    stored = Stored("0.8.0")
+
+
+class Backup080Tests(Backup040Tests):
+    stored = Stored("0.8.0")
+
+
+class Gateways080Tests(Gateways040Tests):
+    stored = Stored("0.8.0")
+
+
+class Accused080Tests(Accused060Tests):
+    stored = Stored("0.8.0")
