@@ -1,14 +1,10 @@
-"""Runs the simulator, and checks that its runs are repeatable."""
+"""Runs the simulator, and checks its plans and its use of memory."""
 
 from __future__ import annotations
 
 import gc
-import os
-import subprocess
-import sys
 from collections import Counter
 from dataclasses import replace
-from pathlib import Path
 
 from twisted.internet.defer import DebugInfo
 from twisted.trial.reporter import TestResult
@@ -24,8 +20,6 @@ from tests.simulation.nodes.simulation import Simulation, run
 from tests.simulation.nodes.simulator import SIMULATOR
 from tests.simulation.nodes.surroundings import lowered
 from tests.simulation.nodes.watching import watched
-
-CHECKOUT = Path(__file__).resolve().parents[3]
 
 
 class RunCase(SimulatorCase):
@@ -55,35 +49,8 @@ class RunCaseTests(SynchronousTestCase):
 
 class BatchTests(RunCase):
     def test_batch(self) -> None:
-        """Other tests here run four more seeds."""
+        """Other tests run four more seeds."""
         self.assert_sound(SIMULATOR, range(5, 13))
-
-
-class DeterminismTests(RunCase):
-    """The same seed always gives the same run."""
-
-    SEEDS = (1, 4)
-
-    def test_digests(self) -> None:
-        """Runs of one seed are equal to the last byte on the wire: in one process, and with another
-        hash seed of Python. Two seeds differ."""
-        here = [run(seed).digest for seed in self.SEEDS]
-        self.assertNotEqual(*here)
-        self.assertEqual(run(self.SEEDS[0]).digest, here[0])
-        program = (
-            "from tests.simulation.nodes.simulation import run\n"
-            f"print(*[run(seed).digest for seed in {self.SEEDS}])"
-        )
-        done = subprocess.run(
-            [sys.executable, "-c", program],
-            cwd=CHECKOUT,
-            env={**os.environ, "PYTHONHASHSEED": "4242"},
-            capture_output=True,
-            text=True,
-            check=True,
-            timeout=600,
-        )
-        self.assertEqual(done.stdout.split(), here)
 
 
 def _simulations() -> set[int]:

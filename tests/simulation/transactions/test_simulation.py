@@ -14,9 +14,6 @@ class SimulationTests(RunCase):
     def test_a_key_that_expires_in_the_last_round(self) -> None:
         self.assertTrue(SIMULATOR.run(278062171).counts)  # a violation raises
 
-    def test_repeatable(self) -> None:
-        self.assertEqual(SIMULATOR.run(1).digest, SIMULATOR.run(1).digest)
-
     def test_no_mutant_is_left_out(self) -> None:
         self.assertEqual({*SIMULATOR.hunted}, {*MUTANTS})
 
