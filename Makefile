@@ -32,7 +32,7 @@ COMPILED := .venv-compiled
 # What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, the process pool, and Lua.
 UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pid_1|pool/.*)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-replay test-vm vm-parts test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -81,6 +81,12 @@ $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
 		--no-compile --editable . 'django==6.*' pytest-django opentelemetry-sdk
 	@touch $@
+
+test-replay: $(FOR_ALL) ## run the last release's own tests on today's package
+	@$(BIN)/python -m tests.releases.replay
+
+vm-parts: $(FOR_TESTS) ## say which machines `make test-vm` needs after the changes since the last release
+	@$(BIN)/python -m tests.vm.changes
 
 test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd, Docker and Kubernetes, in QEMU; PARTS, WHEEL
 	@$(BIN)/python -m tests.vm $(PARTS)
@@ -137,7 +143,7 @@ fuzz: $(FOR_TESTS) ## feed the Redis proxy and the wire with damaged bytes for t
 	$(BIN)/python -m tests.fuzz.resp
 	$(BIN)/python -m tests.fuzz.wire
 
-campaign: $(FOR_ALL) ## search for bugs with new seeds, and hunt the mutants; SEED, SIZE, PARTS
+campaign: $(FOR_ALL) ## search for bugs with new seeds, and hunt Raft's mutants; SEED, SIZE, PARTS
 	@$(BIN)/python -m tests.campaign $(if $(SEED),--seed $(SEED)) $(if $(SIZE),--size $(SIZE)) $(PARTS)
 
 mutant-seeds: $(FOR_TESTS) ## store a seed that catches each mutant, when hunts have become slow

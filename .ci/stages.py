@@ -67,6 +67,8 @@ STAGES = {
     "compiled-processes": Stage(
         "make test-compiled GROUPS=start,isolated,interop,processes", "wheel", ("test", "processes")
     ),
+    # Some of its tests have deadlines, so it keeps its priority, and would starve the batch stages.
+    "replay": Stage("make test-replay", after=("test", "isolated", "slow", "compiled")),
 }
 SHORT = {name: STAGES[name] for name in ("install", "test", "check", "docs")} | {
     # The manual's examples take longest here, so the other stages run beside them, in turn.
@@ -122,6 +124,7 @@ class Run:
                 name = stages[name].needs
         self._began = time.monotonic()
         self._rows: list[str] = []
+        self._cpu_seconds = 0.0
         self.running: dict[int, Job] = {}
         self.verdicts: dict[str, str] = {}
 
@@ -131,9 +134,11 @@ class Run:
                 self._start(name, self._waiting.pop(name))
                 continue
             pid, status, usage = os.wait4(-1, 0)
+            cpu_seconds = usage.ru_utime + usage.ru_stime
+            self._cpu_seconds += cpu_seconds  # also of orphans, which count for no stage
             if job := self.running.pop(pid, None):
                 job.process.returncode = os.waitstatus_to_exitcode(status)
-                self._ended(job, usage.ru_utime + usage.ru_stime)
+                self._ended(job, cpu_seconds)
 
     def _next(self) -> str:
         """A stage that may start; empty if there is none."""
@@ -169,7 +174,7 @@ class Run:
             print(f"== {job.name} {verdict}\n{output.read()}", flush=True)
 
     def table(self) -> str:
-        total = f"{'all':35}{_minutes(time.monotonic() - self._began)}"
+        total = f"{'all':35}{_minutes(time.monotonic() - self._began)}{_minutes(self._cpu_seconds)}"
         return "\n".join([f"{'STAGE':27}   START    TIME     CPU", *self._rows, total])
 
 

@@ -1,4 +1,4 @@
-"""The tests, arranged as the package is; `trial tests` and `pytest` both run them all."""
+"""The tests, arranged as the package is. Plain `pytest` runs the quick ones."""
 
 import gc
 import sys

@@ -12,9 +12,10 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from random import SystemRandom
+
+from tests.times import HEADING, row
 
 RUNS = {"raft": 600, "nodes": 120, "transactions": 160, "recipes": 40}
 """Of each simulator, at size 1."""
@@ -35,18 +36,17 @@ def parts(seed: int, size: float) -> dict[str, tuple[str, ...]]:
     commands["copies"] = (*python, "tests.simulation.copies", *sample)
     commands["crowd"] = (*python, "tests.simulation.crowd", f"--seed={seed}", "--draw")
     commands["tests"] = ("env", *variables, *python, "tests.run", "quick,slow", "--random")
-    commands["mutants"] = (*python, "tests.simulation.hunt")
-    commands["promises"] = (*python, "tests.releases.promises", "--on-release")
-    commands["replay"] = (*python, "tests.releases.replay")
+    # CI hunts all mutants of the other simulators, with the same seeds.
+    commands["mutants"] = (*python, "tests.simulation.hunt", "raft")
     return commands
 
 
 def run(commands: Mapping[str, Sequence[str]]) -> list[str]:
     """Returns the parts that have failed."""
-    rows, failed = [], []
+    rows, failed, start = [], [], os.times()
     for number, (name, command) in enumerate(commands.items(), 1):
         print(f"== {number} of {len(commands)}, {name}: {shlex.join(command)}", flush=True)
-        began = time.monotonic()
+        began = os.times()
         with subprocess.Popen(command) as process:
             try:
                 process.wait()
@@ -54,9 +54,8 @@ def run(commands: Mapping[str, Sequence[str]]) -> list[str]:
                 process.terminate()
         if process.returncode:
             failed.append(name)
-        verdict = "FAILED" if process.returncode else "passed"
-        rows.append(f"{name:14}{verdict}{time.monotonic() - began:7.0f} s")
-    print("== summary", *rows, sep="\n")
+        rows.append(row(name, not process.returncode, began))
+    print("== summary", HEADING, *rows, row("all", not failed, start), sep="\n")
     return failed
 
 

@@ -3,16 +3,8 @@
     python -m tests.run [GROUP[,GROUP ...] [PART ...]] [--slowest N] [--random] [--short]
     python -m tests.run --record
 
-A part is a path or a dotted name; without one, the groups are taken from all tests. Each test is in
-exactly one group:
-
-* ``start``: one quick start with real nodes.
-* ``isolated``: those that install packages, start nodes in networks of their own, or have no tight
-  deadline. So they can run beside the next group.
-* ``interop``: Consul and its clients, with the HTTP proxy; application servers. They mostly wait.
-* ``processes``: the others that start real nodes, and slow ones with deadlines in real time.
-* ``slow``: the others that ``slow.txt`` names. They can wait for the processor.
-* ``quick``: the rest, so also each new or renamed test.
+A part is a path or a dotted name; without one, the groups are taken from all tests. `tests.groups`
+describes the groups.
 
 A run with any test of ``isolated``, ``interop`` or ``processes`` runs one test at a time.
 """
@@ -37,67 +29,14 @@ from twisted.trial.reporter import Reporter
 from twisted.trial.runner import ErrorHolder, TestLoader, TestSuite, TrialRunner
 
 from tests import properties  # noqa: F401
+from tests.groups import GROUPS, PROCESSES, SLOW, group_of, recorded
 from tests.tiers import is_in_short_tier
 
-SLOW = Path(__file__).with_name("slow.txt")
 HEADING = "# Seconds of the tests that `make test` leaves out. `make slow-list` writes this file.\n"
 QUICK_SECONDS_MAX = 0.25
 FASTEST_SECONDS_MAX = 1.5
 """For the fastest test of a module, so that nearly every module has a quick one."""
-GROUPS = ("start", "quick", "slow", "isolated", "interop", "processes")
 JOBS = min(os.cpu_count() or 1, 8)
-
-INTEROP = "tests.interop."
-PROCESSES = (INTEROP, "tests.packaging.", "tests.processes.")
-QUICK_START = "tests.processes.test_quick_start.QuickStartTests.test_three_nodes_in_one_directory"
-ISOLATED = (
-    "tests.packaging.",
-    "tests.processes.test_containers.",
-    "tests.processes.test_deployment.",
-    "tests.processes.test_full_disk.",
-    "tests.processes.test_old_programs.",
-    "tests.processes.test_page.",
-    "tests.processes.test_platforms.",
-    "tests.processes.test_promises.",
-    "tests.processes.test_readme.",
-    "tests.processes.test_slow_dns.",
-    "tests.processes.test_stuck_log.",
-)
-REAL_TIME = (
-    "tests.chaos.test_network.",
-    "tests.client.test_django.",
-    "tests.client.test_forms.",
-    "tests.client.test_lifetime.",
-    "tests.client.test_lock_forms.",
-    "tests.client.test_otel.",
-    "tests.client.test_selector_thread.",
-    "tests.redis.test_scripts.",
-    "tests.storage.test_crashes.FaultTests.test_a_look_up_that_takes_long",
-    "tests.storage.test_crashes.FaultTests.test_a_sync_that_takes_long",
-    "tests.storage.test_rocks.StallTests.",
-    "tests.test_examples.",
-)
-"""Other tests with threads or processes that wait for each other."""
-
-
-def recorded() -> dict[str, float]:
-    """The seconds of each slow test."""
-    rows = (line.split() for line in SLOW.read_text().splitlines() if not line.startswith("#"))
-    return {name: float(seconds) for name, seconds in rows}
-
-
-def group_of(name: str, slow: Mapping[str, float]) -> str:
-    if name == QUICK_START:
-        return "start"
-    if name.startswith(ISOLATED):
-        return "isolated"
-    if name.startswith(INTEROP):
-        return "interop"
-    if name.startswith(PROCESSES):
-        return "processes"
-    if name in slow:
-        return "processes" if name.startswith(REAL_TIME) else "slow"
-    return "quick"
 
 
 def load(parts: Iterable[str]) -> list[unittest.TestCase]:

@@ -19,8 +19,16 @@ class CampaignTests(SynchronousTestCase):
         self.patch(campaign, "parts", lambda *_: commands)
         with redirect_stdout(StringIO()) as said:
             self.assertEqual([campaign.main(["--seed=7"]), campaign.main(["b"])], [1, 0])
-        summary = "a +FAILED.*\nb +passed.*\nFAILED: make campaign SEED=7 SIZE=1 PARTS='a'\n"
+        summary = "a +FAILED.*\nb +passed.*\nall +FAILED.*\n"
+        summary += "FAILED: make campaign SEED=7 SIZE=1 PARTS='a'\n"
         self.assertRegex(said.getvalue(), summary)
+
+    def test_the_summary_has_cpu_times(self):
+        busy = (sys.executable, "-c", "import os\nwhile sum(os.times()[:2]) < 0.8: pass")
+        with redirect_stdout(StringIO()) as said:
+            campaign.run({"a": busy, "idle": ("true",), "b": busy})
+        column = [line.split()[-1] for line in said.getvalue().splitlines()[-5:]]
+        self.assertEqual(column, ["CPU", "0:01", "0:00", "0:01", "0:02"])
 
     def test_each_simulator_gets_the_seeds(self):
         for name in SIMULATORS:

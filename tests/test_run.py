@@ -15,6 +15,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.testing.processes import Processes, Program
 from tests import run, tiers
+from tests.groups import ISOLATED, QUICK_START, REAL_TIME
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 
@@ -66,6 +67,8 @@ class GroupTests(SynchronousTestCase):
             ("tests.simulation.nodes.test_mutants", "slow", False),
             ("tests.processes.test_chaos.A", "processes", True),
             ("tests.processes.test_upgrade.From020Tests.a", "processes", False),
+            ("tests.releases.test_stored.Backup070Tests.a", "slow", False),
+            ("tests.releases.test_promises.A.a", "slow", True),
         ):
             self.assertEqual(tiers.is_in_short_tier(name, group), is_in, name)
 
@@ -76,6 +79,7 @@ class GroupTests(SynchronousTestCase):
         names, stages = ci["chosen"]([])
         self.assertLess({"test", "check", "slow", "isolated", "processes", "django"}, {*names})
         self.assertEqual(stages["slow"].command, "make test-slow SHORT=1")
+        self.assertIn("replay", ci["STAGES"].keys() - names)
 
     def test_every_file_is_found(self) -> None:
         """Trial passes over a folder without ``__init__.py``."""
@@ -83,10 +87,10 @@ class GroupTests(SynchronousTestCase):
         self.assertEqual(files - {name.rsplit(".", 2)[0] for name in groups()}, set())
 
     def test_named_tests_exist(self) -> None:
-        """After a rename, change the name in ``slow.txt``, ``run.py`` or ``tiers.py``."""
+        """After a rename, change the name in ``slow.txt``, ``groups.py`` or ``tiers.py``."""
         self.assertEqual([each for each in groups().values() if each == "start"], ["start"])
         self.assertEqual(run.recorded().keys() - groups().keys(), set())
-        for start in (*run.ISOLATED, *run.REAL_TIME):
+        for start in (*ISOLATED, *REAL_TIME):
             self.assertTrue(any(name.startswith(start) for name in groups()), start)
         for pattern in tiers.PATTERNS:
             self.assertTrue(any(tiers.matches(pattern, name) for name in groups()), pattern)
@@ -117,6 +121,39 @@ class GroupTests(SynchronousTestCase):
         seconds = {"a.A.x": 0.1, "a.A.y": 0.52, "b.A.x": 0.7, "b.B.x": 0.6, "c.A.x": 248}
         lines = run.listing(seconds).splitlines()[1:]
         self.assertEqual(lines, ["a.A.y 0.5", "b.A.x 0.7", "c.A.x 200"])
+
+
+class PytestTests(SynchronousTestCase):
+    """Pytest sees only two files here, because it takes long to collect all."""
+
+    FILES = ("tests/test_run.py", "tests/processes/test_quick_start.py")
+
+    def collected(self, *arguments):
+        files = f"--override-ini=python_files={' '.join(self.FILES)}"
+        command = (sys.executable, "-m", "pytest", "--collect-only", "-q", files, *arguments)
+        lines = subprocess.check_output(command, cwd=CHECKOUT, text=True).splitlines()
+        return {re.sub(r"/|(\.py)?::", ".", each) for each in lines if "::" in each}
+
+    def of_trial(self, *wanted):
+        tests, slow = run.load(module_of(CHECKOUT / each) for each in self.FILES), run.recorded()
+        return {each.id() for each in tests if run.group_of(each.id(), slow) in wanted}
+
+    def test_plain_pytest_runs_the_quick_tests(self):
+        self.assertEqual(self.collected(), {QUICK_START, *self.of_trial("quick")})
+
+    def test_a_marker_chooses_a_group(self):
+        self.assertEqual(self.collected("-m", "slow"), self.of_trial("slow"))
+
+    def test_temporary_files_stay_out_of_the_checkout(self):
+        if "PYTEST_CURRENT_TEST" in os.environ:
+            self.assertFalse(Path(self.mktemp()).resolve().is_relative_to(CHECKOUT))
+            return
+        itself = f"{__file__}::PytestTests::{self._testMethodName}"
+        command = (sys.executable, "-m", "pytest", "-q", itself)
+        self.assertIn(b"1 passed", subprocess.check_output(command, cwd=CHECKOUT))
+
+    def test_a_path_runs_all_its_tests(self):
+        self.assertEqual(self.collected("tests"), self.of_trial(*run.GROUPS))
 
 
 class ProgramCase(SynchronousTestCase):
@@ -197,6 +234,12 @@ class StageTests(ProgramCase):
         program = self.start_stages(stages)
         self.assertEqual(program.wait(), 1)
         self.assertRegex(program.output, r"\na +FAILED.*\nb +NOT RUN\nc +passed")
+
+    def test_the_total_has_the_cpu_time_of_all_stages(self) -> None:
+        busy = f"{sys.executable} -c 'import os\nwhile sum(os.times()[:2]) < 0.8: pass'"
+        program = self.start_stages(f"a=Stage({busy!r}, ''), b=Stage({busy!r}, '')")
+        self.assertEqual(program.wait(), 0, program.output)
+        self.assertRegex(program.output, r" 0:01\n.* 0:01\nall +\d+:\d\d +0:02\n")
 
     def test_survivor(self) -> None:
         """It is found even in another session."""

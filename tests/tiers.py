@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tests.groups import DEFAULT
 from tests.releases import RELEASES
 
 _LAST = [*RELEASES][-1].split(".")
@@ -17,8 +18,9 @@ PATTERNS = (
     r"processes\.test_readme\.DocumentTests",
     r"processes\.test_quick_start\.ExampleTests",
     r"test_examples\.",
-    # stored data, old programs, and the upgrade from the last release
-    r"releases\.",
+    # old programs, and the last release's stored data and upgrade
+    r"releases\.(?!test_stored)",
+    rf"releases\.test_stored\.\w+{''.join(_LAST)}Tests",
     rf"processes\.test_old_programs\.OldClientTests\.test_{'_'.join(_LAST)}",
     rf"processes\.test_upgrade\.From{''.join(_LAST)}Tests",
     # real processes under faults
@@ -38,4 +40,4 @@ def matches(pattern: str, name: str) -> bool:
 
 
 def is_in_short_tier(name: str, group: str) -> bool:
-    return group in ("start", "quick") or any(matches(each, name) for each in PATTERNS)
+    return group in DEFAULT or any(matches(each, name) for each in PATTERNS)

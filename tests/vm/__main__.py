@@ -1,6 +1,8 @@
 """Runs the manual's deployments in a virtual machine; see docs/internals/releasing.md.
 
 python -m tests.vm [systemd] [compose] [kubernetes]
+
+Without arguments, it runs the parts that `tests.vm.changes` finds necessary.
 """
 
 import os
@@ -14,6 +16,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from tests.releases import RELEASES
+from tests.times import HEADING, row
+from tests.vm.changes import choose_parts
 from tests.vm.compose import Compose
 from tests.vm.images import LAST_RELEASE
 from tests.vm.kubernetes import Kubernetes
@@ -55,11 +59,18 @@ def main(names):
     directory = Path(os.environ.get("VM_DIR") or CHECKOUT / "build/vm").resolve()
     directory.mkdir(parents=True, exist_ok=True)
     make_disk = "tests/vm/disk.sh", directory, sys.executable, RELEASES[LAST_RELEASE]
+    start = os.times()
     if subprocess.call(make_disk, cwd=CHECKOUT):
         sys.exit("cannot make the machine's disk")
-    failed = [name for name in names if not passes(name, directory)]
+    rows, failed = [row("disk", True, start)], []
+    for name in names:
+        began = os.times()
+        if not passes(name, directory):
+            failed.append(name)
+        rows.append(row(name, name not in failed, began))
+    print(HEADING, *rows, row("all", not failed, start), sep="\n")
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or [*PARTS])
+    main(sys.argv[1:] or choose_parts())

@@ -1,0 +1,79 @@
+"""Says which virtual machines the changes since the last release need: ``make vm-parts``."""
+
+import re
+import tempfile
+from pathlib import Path
+
+from tests.releases import RELEASES, REPOSITORY, export
+
+_CONTAINERS = (
+    # the image, and what both machines run
+    "contrib/docker/Dockerfile*",
+    "docs/operations/backup.md",
+    "docs/operations/proxies.md",
+    "tests/vm/*.sh",
+    "tests/vm/images.py",
+    "tests/vm/part.py",
+    # startup and signals
+    "kvtwist/**/tap.py",
+    "kvtwist/daemon/**/*.py",
+    "kvtwist/node/options.py",
+    "kvtwist/proxy/options.py",
+    "kvtwist/startup.py",
+    "twisted/plugins/*.py",
+    # probes
+    "kvtwist/node/replication/readiness.py",
+    "kvtwist/proxy/service.py",
+    "kvtwist/web/node.py",
+    "kvtwist/web/server.py",
+)
+CONCERNS = {
+    "compose": (
+        *_CONTAINERS,
+        "contrib/docker/*.yaml",
+        "docs/operations/compose.md",
+        "tests/vm/compose.py",
+    ),
+    "kubernetes": (
+        *_CONTAINERS,
+        "contrib/kubernetes/*.yaml",
+        "docs/operations/kubernetes.md",
+        "kvtwist/workers/pid_1.py",
+        "tests/vm/guest/start-kubernetes",
+        "tests/vm/kubernetes.py",
+    ),
+}
+"""The files whose change needs each part. The part ``systemd`` always runs."""
+
+
+def _contents(root: Path, part: str) -> set[tuple[str, str]]:
+    """The path and text of each file that concerns *part*, without prose and the image's tag."""
+    found = set()
+    for path in (each for pattern in CONCERNS[part] for each in root.glob(pattern)):
+        text = re.sub(r"\bkvtwist:\d+\.\d+\.\d+", "kvtwist:TAG", path.read_text())
+        if path.suffix == ".md":
+            text = "```".join(text.split("```")[1::2])
+        found.add((path.relative_to(root).as_posix(), text))
+    return found
+
+
+def changed(part: str, before: Path, after: Path) -> list[str]:
+    """The files that concern *part*, and differ between two checkouts."""
+    return sorted({path for path, _ in _contents(before, part) ^ _contents(after, part)})
+
+
+def choose_parts() -> list[str]:
+    """Return the parts that the working tree needs, and print the reasons."""
+    version, commit = [*RELEASES.items()][-1]
+    with tempfile.TemporaryDirectory() as released:
+        export(commit, Path(released))
+        reasons = {part: changed(part, Path(released), REPOSITORY) for part in CONCERNS}
+    print("systemd is always needed")
+    for part, paths in reasons.items():
+        verdict, what = ("needed", ", ".join(paths)) if paths else ("not needed", "none")
+        print(f"{part} is {verdict}; its changes since {version}: {what}", flush=True)
+    return ["systemd", *filter(reasons.get, reasons)]
+
+
+if __name__ == "__main__":
+    choose_parts()
