@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import functools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
+
+from tests.manual import block
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 INGREDIENTS = ("setup.py", "pyproject.toml", "README.md", "LICENSE", "kvtwist", "twisted")
@@ -50,6 +53,10 @@ class Environment:
     def run(self, script: str, *arguments: str | Path) -> str:
         """Run the environment's *script*, and return its output. It must succeed."""
         return _run([self._venv / "bin" / script, *arguments], self.elsewhere)
+
+    def shell(self, script: str, cwd: Path) -> None:
+        """Run *script* in the activated environment. Each command must succeed."""
+        _run(["bash", "-ec", f'. "$0"\n{script}', self._venv / "bin/activate"], cwd)
 
     def evaluate(self, imports: str, expression: str) -> str:
         """Import *imports*, and return *expression* as the environment's Python prints it."""
@@ -222,3 +229,33 @@ class InstallTests(SynchronousTestCase):
         self.installed("--no-deps", "--editable", environment().copy)
         self.assert_usable(str(environment().copy))
         self.assert_twisted_whole_without_it()
+
+
+class ManualTests(SynchronousTestCase):
+    """The manual's commands replace another build of the same version. They install a missing
+    dependency, and keep an old one."""
+
+    def assert_replaces(self, page: str) -> None:
+        venv, directory = environment(), Path(self.mktemp()).absolute()
+        self.addCleanup(venv.uninstall)
+        self.addCleanup(venv.install, "--upgrade", "python-dotenv", "cronsim")
+        venv.install("--no-compile", venv.wheel, "python-dotenv==1.0.0")
+        venv.run("pip", "uninstall", "--yes", "cronsim")
+        directory.mkdir()
+        (directory / "dist").symlink_to(".")
+        with zipfile.ZipFile(shutil.copy(venv.wheel, directory), "a") as wheel:
+            wheel.writestr("kvtwist/other_build.py", "")
+        script = block(page, "make wheel" if page == "start/install.md" else "pip install")
+        commands = re.findall(r"pip install [^&\n]*", script)
+        venv.shell("\n".join([f"wheel={venv.wheel.name}", *commands]), directory)
+        imports = "kvtwist.other_build, cronsim, importlib.metadata as installed"
+        self.assertEqual(venv.evaluate(imports, "installed.version('python-dotenv')"), "1.0.0")
+
+    def test_install(self) -> None:
+        self.assert_replaces("start/install.md")
+
+    def test_deployment(self) -> None:
+        self.assert_replaces("operations/systemd.md")
+
+    def test_upgrade(self) -> None:
+        self.assert_replaces("operations/upgrades.md")
