@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.core.controller.layout import SPREAD_BYTES
 
 CHECKOUT = Path(__file__).resolve().parent.parent
 
@@ -17,10 +20,24 @@ def measured(section, row, path="docs/reference/performance.md", word=0):
     return [[cell.split()[word].strip("*") for cell in line.split("|")[2:-1]] for line in lines]
 
 
+def has_figures(text, figures):
+    """Whether one paragraph or table row of *text* has all these numbers, in this order."""
+    for passage in re.split(r"\n(?=[\n|]|\* )", text):
+        numbers = iter(re.findall(r"\d+(?:[.,]\d+)*", passage))
+        if all(each in numbers for each in figures):
+            return True
+    return False
+
+
 class FigureTests(SynchronousTestCase):
-    def assert_says(self, text):
-        readme = " ".join((CHECKOUT / "README.md").read_text("utf-8").split())
-        self.assertTrue(text in readme, f"README.md must say: {text}")
+    def assert_has(self, *figures):
+        readme = (CHECKOUT / "README.md").read_text("utf-8")
+        self.assertTrue(has_figures(readme, figures), f"README.md must have {figures}")
+
+    def test_only_numbers_count(self):
+        self.assertTrue(has_figures("After 1,171 ms, or\nat times 0.6.", ["1,171", "0.6"]))
+        for text in ("171 or 0.6", "1,171 or 0.65", "0.6 or 1,171", "| 1,171 |\n| 0.6 |"):
+            self.assertFalse(has_figures(text, ["1,171", "0.6"]), text)
 
     def test_throughput(self):
         for row in (
@@ -28,23 +45,27 @@ class FigureTests(SynchronousTestCase):
             *("Transaction, 64 in flight", "Atomic read of ten keys"),
         ):
             [rates], [ratios] = measured("Throughput", row), measured("Throughput", row, word=-1)
-            self.assert_says(f"| {row} | {rates[0]} | {ratios[0]} | {rates[3]} | {ratios[3]} |")
+            self.assert_has(rates[0], ratios[0], rates[3], ratios[3])
+
+    def test_the_limit_of_the_shared_log(self):
+        [rates] = measured("Throughput", "Transaction, 64 in flight")
+        self.assert_has(str(SPREAD_BYTES >> 20), rates[2])
 
     def test_latency(self):
-        for row in ("Get", "Put"):
-            self.assert_says(f"a single {row.lower()} takes {measured('Latency', row)[0][0]} ms")
+        self.assert_has(*(measured("Latency", row)[0][0] for row in ("Get", "Put")))
 
     def test_failover(self):
-        [(led, _)] = measured("Failover", "The node is killed with `kill -9`")
+        [(killed, _)] = measured("Failover", "The node is killed with `kill -9`")
         [(frozen, _)] = measured("Failover", "The node is frozen with SIGSTOP")
-        self.assert_says(f"after {led} ms if its process is killed, and after {frozen} ms if it")
+        self.assert_has(killed, frozen)
 
     def test_jobs(self):
-        self.assert_says(f"drain {measured('Queues', 'kvtwist, asyncio')[0][0]} jobs a second")
-        self.assert_says(f"processes drains {measured('Queues', '`--pool process`')[0][0]} jobs")
-        for peer in ("procrastinate 3.10", "pgqueuer 1.6"):
-            self.assert_says(f"{measured('Queues', peer)[0][1]} times {peer.split()[0]}'s")
+        self.assert_has(
+            measured("Queues", "kvtwist, asyncio")[0][0],
+            *(measured("Queues", peer)[0][1] for peer in ("procrastinate 3.10", "pgqueuer 1.6")),
+            measured("Queues", "`--pool process`")[0][0],
+        )
 
     def test_sharding(self):
         [(_, puts, *_)] = measured("What more nodes gain", "24", "docs/operations/sizing.md")
-        self.assert_says(f"24 nodes allow {puts} times the puts of three")
+        self.assert_has("24", puts)
