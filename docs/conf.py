@@ -9,6 +9,8 @@ project = "kvtwist"
 html_title = f"kvtwist {__version__}"
 html_theme = "furo"
 html_show_copyright = False
+html_static_path = ["site.css"]
+html_css_files = ["site.css"]
 
 extensions = ["myst_parser"]
 myst_heading_anchors = 3

@@ -1,7 +1,10 @@
 """kvtwist: a distributed key-value store for Python programs.
 
-Start nodes with ``twistd -n kvnode``, talk to them with ``kvcli`` or `kvtwist.client.Client`, or
-run one inside your own Twisted program with `kvtwist.service.Node`.
+Use `kvtwist.blocking.Client` in ordinary code, `kvtwist.aio.Client` with asyncio, and
+`kvtwist.client.Client` with Twisted. ``kvcli local 3`` starts a cluster to try them with.
+
+Start a single node with ``twistd -n kvnode``, or inside your own Twisted program with
+`kvtwist.service.Node`.
 """
 
 __version__ = "0.9.0"
