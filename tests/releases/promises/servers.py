@@ -1,7 +1,7 @@
 """Real processes for the programs, from whichever kvtwist runs them. Each starts when needed."""
 
 import signal
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cached_property
 
 from kvtwist.testing.processes import KVCLI, TWISTD, Processes, free_ports
@@ -58,6 +58,14 @@ class Servers:
     @cached_property
     def gateway(self):
         return Gateways(self._processes, EtcdMembers(self._processes, 1).url, 1).peers[0]
+
+    @contextmanager
+    def unreplicated(self):
+        """Yield the peers of three nodes without copies, and a function that kills one node."""
+        with closing(Processes()) as processes:
+            processes.options = ("--replicas=1", "--partitions=8")
+            processes.found()
+            yield processes.peers, processes.nodes[3].kill
 
     @contextmanager
     def frozen(self, address):
