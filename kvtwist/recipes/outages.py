@@ -21,7 +21,7 @@ _Result = TypeVar("_Result")
 
 
 def stops_waiting(kv: KV) -> bool:
-    """Return whether a worker or schedule must give its cluster up, and log why.
+    """Return whether a worker, schedule or exporter must give its cluster up, and log why.
 
     The error that it then raises may name only a node that is down.
     """
@@ -29,7 +29,7 @@ def stops_waiting(kv: KV) -> bool:
         return False
     if not kv.links.is_stopped:
         why = "most nodes refuse this client, as after a restore"
-        kv.links.log.report("no longer waiting for the cluster:", why)
+        kv.links.log.announce("no longer waiting for the cluster:", why)
     return True
 
 

@@ -17,6 +17,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.status.metrics import COUNTER, GAUGE, Labels, Metric, gauge
 from kvtwist.core.text import printable
 from kvtwist.errors import KvtwistError
+from kvtwist.recipes.outages import stops_waiting
 from kvtwist.recipes.queues.inspection import STATES
 from kvtwist.recipes.queues.managing.stats import CappedStats
 from kvtwist.recipes.queues.managing.workers import WorkerInfo, all_workers
@@ -216,7 +217,7 @@ class Exporter:
             self._queues = await self._client._queue_stats(self._prefix, False, self._count_max)
         except KvtwistError as error:
             why = f"the queues cannot be read: {error}"
-            if not self._kv.links.may_recover(0) and not self.ended.called:
+            if not self.ended.called and stops_waiting(self._kv):
                 self.ended.errback(error)
             elif not self._has_failed:  # Prometheus shows only the status
                 self._printer.error(why)

@@ -7,6 +7,7 @@ from twisted.internet.defer import CancelledError, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest
 
+from kvtwist.cli.client_log import PrintedLog
 from kvtwist.cli.queues.metrics import Exporter
 from kvtwist.cli.show import Printer
 from kvtwist.errors import Unavailable
@@ -91,12 +92,16 @@ class MetricsTests(QueueCommandCase):
         self.assertNoResult(self.exporter.ended)
 
     def test_a_restore_ends_it(self):
+        console = Console(self)
+        self.client._kv.links.log = PrintedLog(Printer(False))
         self.scrape()
         self.cluster.crash(1)
         self.cluster.disks[1] = SteadyDisk()
         self.restart()
         self.scrape()
         self.assertRaises(Unavailable, self.result, self.exporter.ended)
+        self.scrape()
+        self.assertRegex(console.err, r"\A.*no longer waiting .* as after a restore\n\Z")
 
     def test_counts_are_capped_and_the_age_is_exact(self):
         for number in range(4):
