@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from contextvars import copy_context
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -33,7 +32,9 @@ from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_serie
 from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.scopes import scoped
+from kvtwist.recipes.queues.working.sharing import SharingWarning
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.variables import TaskVariables
 from kvtwist.recipes.queues.working.worker import (
     GRACE_SECONDS,
     checked_options,
@@ -382,6 +383,7 @@ class Queue(NamedQueue, HasTypedJobs):
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
         keep_context: bool = False,
+        empty_context: bool = False,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -406,6 +408,7 @@ class Queue(NamedQueue, HasTypedJobs):
             the worker, and is raised here. This is for tests.
         :param keep_context: if true, later jobs get the context variables that a plain handler
             sets. See docs/guides/worker-setup.md#context-variables.
+        :param empty_context: if true, jobs get none of the caller's context variables.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -421,9 +424,10 @@ class Queue(NamedQueue, HasTypedJobs):
         )
         handle = scoped(handle, job_scope, is_async=True)
         _check_stop(stop)
-        source, variables = self._twisted()._source, copy_context()
+        source, warn = self._twisted()._source, SharingWarning()
+        variables = TaskVariables(keeps=keep_context, is_empty=empty_context, report=warn)
         worker = local_worker(
-            source, options, lambda job: start(lambda: handle(Job(job)), variables, keep_context)
+            source, options, lambda job: start(lambda: handle(Job(job)), variables.new_context())
         )
         await work_until_stopped(worker, stop)
 

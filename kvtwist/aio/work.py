@@ -13,11 +13,10 @@ from twisted.python.failure import Failure
 from kvtwist.aio import django_jobs
 from kvtwist.recipes.queues.working import stacks
 from kvtwist.recipes.queues.working.handlers import Running, check_result
-from kvtwist.recipes.queues.working.variables import task_context
 from kvtwist.recipes.queues.working.worker import Stoppable
 
 
-def start(call: Callable[[], object], variables: Context, keeps: bool = False) -> Running:
+def start(call: Callable[[], object], context: Context) -> Running:
     result: Deferred[object] = Deferred()
 
     async def run() -> object:
@@ -35,7 +34,7 @@ def start(call: Callable[[], object], variables: Context, keeps: bool = False) -
             outcome = Failure()
         result.callback(outcome)  # of a failure, its errback
 
-    task = asyncio.get_running_loop().create_task(run(), context=task_context(variables, keeps))
+    task = asyncio.get_running_loop().create_task(run(), context=context)
     task.add_done_callback(ended)
     return Running(result, task.cancel, stack=lambda: stacks.of_coroutine(task.get_coro()))
 

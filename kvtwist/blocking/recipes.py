@@ -263,6 +263,7 @@ class Queue(NamedQueue, HasTypedJobs):
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
         keep_context: bool = False,
+        empty_context: bool = False,
         stop: threading.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -287,6 +288,7 @@ class Queue(NamedQueue, HasTypedJobs):
             the worker, and is raised here. This is for tests.
         :param keep_context: if true, later jobs get the context variables that a plain handler
             sets. See docs/guides/worker-setup.md#context-variables.
+        :param empty_context: if true, jobs get none of the caller's context variables.
         :param stop: an event that stops the worker when you set it. On the main thread, SIGTERM and
             Ctrl-C stop it too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -305,7 +307,7 @@ class Queue(NamedQueue, HasTypedJobs):
         _check_stop(stop)
         # Calls on other threads may have copies of one context, as with `asyncio.to_thread`.
         is_serial = concurrency == 1 and threading.current_thread() is threading.main_thread()
-        variables = ThreadVariables(is_serial=is_serial, keeps=keep_context)
+        variables = ThreadVariables(is_serial=is_serial, keeps=keep_context, is_empty=empty_context)
 
         def make(threads: Threads) -> Worker:
             def start(job: twisted_client.Job) -> Running:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextvars import copy_context
 from functools import partial
 from math import inf
 
@@ -18,6 +17,7 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working.handlers import Running, Start
+from kvtwist.recipes.queues.working.sharing import ReportShared, SharingWarning
 from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.recipes.queues.working.worker import Worker, local_worker
 from kvtwist.workers.group import Group
@@ -34,7 +34,9 @@ def assemble(
     threads: Threads | None,
 ) -> Group:
     """Call this on the clients' event loop. Without *threads*, local handlers run as tasks."""
-    context, watchdog = copy_context(), Watchdog()
+    log = consumers[0].queue._twisted()._source.kv.links.log
+    warn, watchdog = SharingWarning(log), Watchdog()
+    task_variables = consumers[0].pool.task_variables(warn)
     # With the threads of schedules, handlers would have more database connections than slots.
     schedule_threads = None if threads is None else Threads()
 
@@ -44,13 +46,13 @@ def assemble(
             schedule_threads.close()
 
     def start(consumer: Consumer, job: Job) -> Running:
-        handle, keeps = consumer.handle, consumer.pool.keeps_context
+        handle = consumer.handle
         if threads is None:
-            return aio_work.start(partial(handle, aio.Job(job)), context, keeps)
+            return aio_work.start(partial(handle, aio.Job(job)), task_variables.new_context())
         run = partial(consumer.run, variables, job.value)
         return threads.start(partial(handle, blocking.Job(job)), run)
 
-    log, workers, repeats = consumers[0].queue._twisted()._source.kv.links.log, [], []
+    workers, repeats = [], []
     listed: dict[Worker, tuple[Source, int]] = {}
     for each in consumers:
         source = each.queue._twisted()._source
@@ -61,7 +63,7 @@ def assemble(
         log.info(
             f"working on {what}:", f"concurrency {slots}, attempts {attempts}, cluster {peers}"
         )
-        worker = _worker(source, each, partial(start, each), watchdog)
+        worker = _worker(source, each, partial(start, each), watchdog, warn)
         workers.append((what, worker))
         listed[worker] = source, slots
     call = (
@@ -86,10 +88,12 @@ def _step(
     return threads.start(run, variables.run_schedule).result
 
 
-def _worker(source: Source, consumer: Consumer, start: Start, watchdog: Watchdog) -> Worker:
+def _worker(
+    source: Source, consumer: Consumer, start: Start, watchdog: Watchdog, warn: ReportShared
+) -> Worker:
     options, pool = consumer.options, consumer.pool
     if pool.jobs_per_process:
-        children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process)
+        children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process, warn)
         return Worker(source, options, children)
     if pool.has_watchdog:  # after both times, the job has failed, and all claims are lost
         start = partial(watchdog.watch, start, max(options.timeout_seconds, options.ttl_seconds))

@@ -36,12 +36,13 @@ def parse_pool(
     *,
     no_watchdog: bool,
     keep_context: bool,
+    empty_context: bool = False,
 ) -> PoolOptions:
     """:param owns_process: whether the command line of this process has started the worker."""
     if pool != "process":
         if jobs_per_process is not None:
             raise ValueError("--jobs-per-process needs --pool process")
-        return PoolOptions(0, owns_process and not no_watchdog, keep_context)
+        return PoolOptions(0, owns_process and not no_watchdog, keep_context, empty_context)
     if os.name != "posix":
         raise ValueError("--pool process needs Unix's signals and sessions, which Windows lacks")
     if not owns_process:
@@ -51,7 +52,7 @@ def parse_pool(
         )
     usage = "--jobs-per-process is N"
     jobs = inf if jobs_per_process is None else _count(jobs_per_process, 10**9, usage)
-    return PoolOptions(jobs, keeps_context=keep_context)
+    return PoolOptions(jobs, keeps_context=keep_context, has_empty_context=empty_context)
 
 
 def _timeout_seconds(text: str) -> float:

@@ -12,8 +12,9 @@ from kvtwist import aio, blocking
 from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.recipes.queues.typed import TypedQueue
 from kvtwist.recipes.queues.working.scopes import scoped
+from kvtwist.recipes.queues.working.sharing import ReportShared
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.variables import ThreadVariables
+from kvtwist.recipes.queues.working.variables import TaskVariables, ThreadVariables
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
 
 HANG_SECONDS: Final = 30.0
@@ -30,11 +31,28 @@ class PoolOptions(NamedTuple):
     :ivar jobs_per_process: a child is replaced after so many jobs; 0 for threads or tasks.
     :ivar has_watchdog: whether the worker ends its process if a handler freezes it.
     :ivar keeps_context: whether later jobs get the context variables that a job sets.
+    :ivar has_empty_context: whether jobs begin without the context variables of the imports.
     """
 
     jobs_per_process: float = 0
     has_watchdog: bool = False
     keeps_context: bool = False
+    has_empty_context: bool = False
+
+    def thread_variables(self, is_serial: bool, report: ReportShared) -> ThreadVariables:
+        """Capture the caller's context variables for plain handlers."""
+        return ThreadVariables(
+            is_serial=is_serial,
+            keeps=self.keeps_context,
+            is_empty=self.has_empty_context,
+            report=report,
+        )
+
+    def task_variables(self, report: ReportShared) -> TaskVariables:
+        """Capture the caller's context variables for async handlers."""
+        return TaskVariables(
+            keeps=self.keeps_context, is_empty=self.has_empty_context, report=report
+        )
 
 
 class Consumer(NamedTuple):

@@ -17,7 +17,7 @@ from kvtwist.blocking import work as blocking_work
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.working.variables import ThreadVariables
+from kvtwist.recipes.queues.working.sharing import SharingWarning
 from kvtwist.workers import command_line
 from kvtwist.workers.assembly import assemble
 from kvtwist.workers.exit_limit import ExitLimit
@@ -47,7 +47,7 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
     queues = [each.queue for each in consumers] + [each.queue for each in schedules]
     is_brief = all(each.options.until_empty for each in consumers)
     slots = sum(each.options.concurrency for each in consumers)
-    variables = ThreadVariables(is_serial=slots == 1, keeps=consumers[0].pool.keeps_context)
+    variables = consumers[0].pool.thread_variables(slots == 1, SharingWarning())
     grace_seconds = max(each.options.grace_seconds for each in consumers)
     make = partial(assemble, consumers, () if is_brief else schedules, variables)
     if all(isinstance(each, blocking.Queue) for each in queues):

@@ -448,6 +448,18 @@ def test_keep_context(jobs, start_worker):
     assert b"2.66 fr" in jobs.result(ids[1])
 
 
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_empty_context(pool, jobs, start_worker):
+    ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(2)]
+    assert start_worker("default", "--until-empty", "--empty-context", f"--pool={pool}").wait() == 0
+    assert b"2.66 en-us" in jobs.result(ids[1])
+
+
+def test_empty_context_takes_no_abbreviation_from_another_flag():
+    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
+    assert parse(["--e"]).empty_context
+
+
 def test_the_timeout_of_an_async_task_names_its_line(jobs, start_worker):
     result = shop.async_hang.enqueue()
     start_worker("default", "--until-empty", "--pool=process", "--job-timeout=2").wait()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import traceback
+from contextvars import copy_context
 from typing import Any, Final
 
 import click
@@ -50,6 +51,11 @@ EXIT_FAILED: Final = 1
     "--keep-context",
     is_flag=True,
     help="Let later jobs of a thread have the context variables that a plain handler sets.",
+)
+@click.option(
+    "--empty-context",
+    is_flag=True,
+    help="Give jobs none of the context variables that the imports have set.",
 )
 @click.option(
     "--no-watchdog",
@@ -104,6 +110,7 @@ def work(
     jobs_per_process: str | None,
     job_scope: str | None,
     keep_context: bool,
+    empty_context: bool,
     no_watchdog: bool,
     attempts: str | None,
     backoff: str | None,
@@ -148,6 +155,7 @@ def work(
                     owns_process,
                     no_watchdog=no_watchdog,
                     keep_context=keep_context,
+                    empty_context=empty_context,
                 )
                 application = Application(invocation, handler, names, prefix)
                 slots = options.parse_concurrency(concurrency, application.handlers)
@@ -172,7 +180,8 @@ def work(
                 application.check_prefixes()
         process.configure_logging()
         if not command_line.CHILD:
-            application.warn_of_conflicting_settings()
+            # Log handlers, such as Sentry's, set variables, which are not those of the imports.
+            copy_context().run(application.warn_of_conflicting_settings)
         process.warn_of_commas(names)
         process.serve(consumers, repeated)
     except KvtwistError as error:

@@ -42,9 +42,11 @@ from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_serie
 from kvtwist.recipes.queues.scheduling.times import Schedule, checked_name
 from kvtwist.recipes.queues.source import Source, known_queue
 from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.working.handlers import twisted_start
+from kvtwist.recipes.queues.working.handlers import Running, twisted_start
 from kvtwist.recipes.queues.working.scopes import scoped
+from kvtwist.recipes.queues.working.sharing import SharingWarning
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS, Taking
+from kvtwist.recipes.queues.working.variables import TaskVariables
 from kvtwist.recipes.queues.working.worker import (
     GRACE_SECONDS,
     checked_options,
@@ -214,6 +216,7 @@ class Queue(NamedQueue, HasTypedJobs):
         job_scope: Callable[[Job], object] | None = None,
         raise_errors: bool = False,
         keep_context: bool = False,
+        empty_context: bool = False,
     ) -> Deferred[None]:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
 
@@ -237,6 +240,7 @@ class Queue(NamedQueue, HasTypedJobs):
             the worker, and is raised here. This is for tests.
         :param keep_context: if true, later jobs get the context variables that a plain handler
             sets. See docs/guides/worker-setup.md#context-variables.
+        :param empty_context: if true, jobs get none of the caller's context variables.
         """
         options = checked_options(
             handle,
@@ -249,9 +253,16 @@ class Queue(NamedQueue, HasTypedJobs):
             raise_errors,
         )
         handle = scoped(handle, job_scope, is_async=True)
-        return local_worker(
-            self._source, options, lambda job: twisted_start(handle, job, keep_context)
-        ).run()
+        warn = SharingWarning(self._source.kv.links.log)
+        variables = TaskVariables(keeps=keep_context, is_empty=empty_context, report=warn)
+
+        def start(job: Job) -> Running:
+            return twisted_start(handle, job, None if keep_context else variables.new_context())
+
+        worker = local_worker(self._source, options, start)
+        if keep_context and empty_context:  # the jobs then run in the worker's own context
+            return variables.new_context().run(worker.run)
+        return worker.run()
 
     def repeat(
         self, name: str, schedule: Schedule, value: bytes | str = b"", *, overlap: bool = True

@@ -46,6 +46,7 @@ class WorkOptions(TypedDict, total=False):
     job_scope: Callable[[Any], object] | None
     raise_errors: bool
     keep_context: bool
+    empty_context: bool
     stop: StopEvent | None
 
 
@@ -228,6 +229,7 @@ class TypedQueue(Generic[F, T, R]):
             the worker, and is raised here. This is for tests.
         :param keep_context: if true, later jobs get the context variables that a plain handler
             sets. See docs/guides/worker-setup.md#context-variables.
+        :param empty_context: if true, jobs get none of the caller's context variables.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):

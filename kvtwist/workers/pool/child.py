@@ -9,7 +9,6 @@ import signal
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any
 
@@ -26,7 +25,6 @@ from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.recipes.queues.working import stacks
-from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.workers import command_line
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.leftovers import Leftovers
@@ -58,9 +56,9 @@ class Child:
         if not own:
             raise ConfigurationError("the application no longer has this queue: restart the worker")
         self._consumer = own[0]
-        self._keeps = self._consumer.pool.keeps_context
         self._orders = int(orders)
         self._worker = WorkerConnection(int(descriptor), self._orders)
+        self._report_shared = partial(self._worker.send, "shared")
         self._is_handling = False
         self._task: asyncio.Task[Any] | None = None
         self._leftovers = Leftovers()
@@ -93,7 +91,8 @@ class Child:
             finally:
                 self._is_handling = False
 
-        loop, variables = calls.worker.loop, ThreadVariables(is_serial=True, keeps=self._keeps)
+        loop = calls.worker.loop
+        variables = self._consumer.pool.thread_variables(True, self._report_shared)
         source = calls.worker.call(lambda: succeed(self._consumer.queue._twisted()._source))
         self._worker.send("ready", __version__, os.getpid())
         while not self._worker.is_killed and (job := self._worker.jobs.get()):
@@ -111,14 +110,17 @@ class Child:
             finally:
                 self._is_handling = False
 
-        loop, variables, worker = asyncio.get_running_loop(), copy_context(), self._worker
+        loop, worker = asyncio.get_running_loop(), self._worker
+        variables = self._consumer.pool.task_variables(self._report_shared)
         source, jobs = self._consumer.queue._twisted()._source, self._jobs_on(loop)
         self._leftovers.watch_loop()
         worker.send("ready", __version__, os.getpid())
         while not worker.is_killed and (job := await jobs.get()):
             attempt: Any = RemoteAttempt(worker, loop, source, job)
             self._leftovers.begin_job()
-            running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables, self._keeps)
+            running = aio_work.start(
+                partial(handle, aio.Job(Job(attempt))), variables.new_context()
+            )
             await running.result.addBoth(self._report, attempt).asFuture(loop)
 
     def _jobs_on(self, loop: asyncio.AbstractEventLoop) -> asyncio.Queue[Any]:

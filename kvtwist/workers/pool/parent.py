@@ -27,6 +27,7 @@ from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working import stacks
 from kvtwist.recipes.queues.working.handlers import Running
 from kvtwist.recipes.queues.working.pools import Slot, SlotFailed
+from kvtwist.recipes.queues.working.sharing import ReportShared, SharingWarning
 from kvtwist.workers import command_line, job_guard
 from kvtwist.workers.pool.messages import decode, encode
 from kvtwist.workers.pool.orders import Orders
@@ -72,7 +73,14 @@ _CALLS: Final[dict[str, Callable[..., object]]] = {
 class ProcessPool:
     """The children of one queue. Each is replaced when it ends, or has had *jobs_max* jobs."""
 
-    def __init__(self, source: Source, ttl_seconds: float, jobs_max: float) -> None:
+    def __init__(
+        self,
+        source: Source,
+        ttl_seconds: float,
+        jobs_max: float,
+        report_shared: ReportShared | None = None,
+    ) -> None:
+        self.report_shared = report_shared or SharingWarning()
         self.source = source
         self.jobs_max = jobs_max
         self.term_seconds = min(TERM_SECONDS, ttl_seconds / 3)
@@ -178,6 +186,7 @@ class _Child(asyncio.Protocol):
         self.started: Deferred[None] = Deferred()
         self.ended: Deferred[None] = Deferred()
         self._source, self._loop = pool.source, asyncio.get_running_loop()
+        self._report_shared = pool.report_shared
         self._unread, self._report = bytearray(), b""
         self.attempt: Attempt | None = None
         self._result: Deferred[Any] = Deferred()
@@ -262,6 +271,8 @@ class _Child(asyncio.Protocol):
         match message:
             case ("call", *call):
                 self._call(*call)
+            case ("shared", names):
+                self._report_shared(names)
             case ("stack", stack):
                 self._stack = stack
             case _ if self._orders.is_killing:

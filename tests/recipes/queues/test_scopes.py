@@ -2,6 +2,7 @@
 
 import contextlib
 import decimal
+from collections import deque
 from contextvars import ContextVar
 from unittest.mock import Mock
 
@@ -34,6 +35,26 @@ class ScopeTests(QueueCase):
             with decimal.localcontext(prec=5):
                 self.result(self.jobs.work(handle, until_empty=True, **options))
             self.assertEqual(seen, expected)
+
+    def test_a_job_gets_a_copy_the_object_itself_or_nothing(self):
+        def handle(job):
+            found = variable.get(deque())
+            seen.append(len(found))
+            found.append(job.value)
+
+        variable = ContextVar("variable")
+        for options, expected in (
+            ({}, [1, 1]),
+            ({"keep_context": True}, [1, 2]),
+            ({"empty_context": True}, [0, 0]),
+            ({"empty_context": True, "keep_context": True}, [0, 0]),
+        ):
+            seen = []
+            self.addCleanup(variable.reset, variable.set(deque(["import"])))
+            for value in "ab":
+                self.result(self.jobs.put(value))
+            self.result(self.jobs.work(handle, until_empty=True, **options))
+            self.assertEqual(seen, expected, options)
 
     def test_a_scope_cannot_hide_a_failure(self):
         def scope(job):

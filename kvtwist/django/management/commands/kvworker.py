@@ -80,6 +80,11 @@ class Command(BaseCommand):  # type: ignore[misc]
             help="Let later tasks of a thread have the context variables that a task sets.",
         )
         add(
+            "--empty-context",
+            action="store_true",
+            help="Give tasks none of the context variables that the imports have set.",
+        )
+        add(
             "--no-watchdog",
             action="store_true",
             help="Do not exit if a task with a timeout freezes the worker.",
@@ -124,6 +129,7 @@ class Command(BaseCommand):  # type: ignore[misc]
                 owns_process,
                 no_watchdog=options.get("no_watchdog", False),
                 keep_context=options.get("keep_context", False),
+                empty_context=options.get("empty_context", False),
             )
             consumers, schedules = _plan(options, pool)
         except (TypeError, ValueError) as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import copy_context
+from contextvars import Context
 from inspect import isasyncgen, isawaitable, isgenerator
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -17,7 +17,6 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import as_failure
 from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.working import stacks
-from kvtwist.recipes.queues.working.variables import task_context
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
 """A time limit that has not ended its handler is raised again so often."""
@@ -113,7 +112,10 @@ def check_result(result: object) -> Operation | None:
     return result if isinstance(result, Operation) else None
 
 
-def twisted_start(handle: Callable[[Job], object], job: Job, keeps: bool = False) -> Running:
+def twisted_start(
+    handle: Callable[[Job], object], job: Job, context: Context | None = None
+) -> Running:
+    """Call *handle* in *context*, or else in the worker's own."""
     stack: stacks.Stack = []
 
     def call() -> Deferred[Any]:
@@ -123,6 +125,6 @@ def twisted_start(handle: Callable[[Job], object], job: Job, keeps: bool = False
         stack.extend(stacks.of_error(failure.value))
         return failure
 
-    result = call() if keeps else task_context(copy_context(), keeps).run(call)
+    result = call() if context is None else context.run(call)
     result.addCallbacks(check_result, failed)
     return Running(result, result.cancel, stack=stack.copy)

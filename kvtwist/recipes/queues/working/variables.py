@@ -3,6 +3,9 @@
 Rule 1: each job gets its own copy of the ``decimal`` context that the imports have left.
 Rule 2: the other variables may hold mutable objects, so they never go to two threads at once.
 Rule 3: what a job sets ends with that job, unless the program asks for ``keep_context``.
+Rule 4: for that reason, a job gets copies of the values that define ``__copy__``. A copy may be
+shallow, so rule 2 applies to it too.
+Rule 5: with ``empty_context``, a job gets nothing from the imports.
 """
 
 from __future__ import annotations
@@ -13,17 +16,24 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
+from functools import partial
 from operator import attrgetter
 from typing import Final
 from weakref import WeakValueDictionary
 
 from kvtwist.kv.log import write_record
+from kvtwist.recipes.queues.working.sharing import (
+    ASGIREF,
+    ReportShared,
+    SharingWarning,
+    copy_values,
+)
 
 IMPORT_WAIT_SECONDS: Final = 10.0
 """How long the import of a task waits for that of another module, which may hang."""
 
-_ASGIREF: Final = "asgiref.local"
-"""The name of all variables of Django, most of which it fills again on each thread."""
+_NOT_MISSED: Final = (ASGIREF, "client_init_debug", "import_string_should_wrap_middleware")
+"""The last two are flags that Sentry leaves behind when it has finished a setup."""
 _DJANGO_GETTERS: Final = {
     "Django's active language": ("django.utils.translation", "get_language"),
     "Django's active time zone": ("django.utils.timezone", "get_current_timezone_name"),
@@ -34,13 +44,22 @@ _TRAPS: Final = [decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overf
 _UNTOUCHED: Final = decimal.Context(28, decimal.ROUND_HALF_EVEN, -999999, 999999, 1, 0, [], _TRAPS)
 
 
-def task_context(imported: Context, keeps: bool) -> Context:
-    """Return the context of a job on an event loop, where all jobs share one thread."""
-    context = imported.copy()
-    for variable, value in imported.items():
-        if isinstance(value, decimal.Context) and not keeps:
-            context.run(variable.set, value.copy())
-    return context
+class TaskVariables:
+    """Gives jobs on an event loop the variables of the code that has made this object.
+
+    :param keeps: whether jobs get the values themselves, and no copies.
+    """
+
+    def __init__(self, *, keeps: bool, is_empty: bool, report: ReportShared) -> None:
+        self._imported = Context() if is_empty else copy_context()
+        self._keeps = keeps
+        self._report = report
+
+    def new_context(self) -> Context:
+        context = self._imported.copy()
+        if not self._keeps:
+            context.run(copy_values, self._report)
+        return context
 
 
 class ThreadVariables:
@@ -48,13 +67,23 @@ class ThreadVariables:
 
     :param is_serial: whether the process has only one slot.
     :param keeps: whether all jobs of a thread run in one context.
+    :param is_empty: whether jobs get none of those variables.
     """
 
-    def __init__(self, *, is_serial: bool, keeps: bool) -> None:
+    def __init__(
+        self,
+        *,
+        is_serial: bool,
+        keeps: bool,
+        is_empty: bool = False,
+        report: ReportShared | None = None,
+    ) -> None:
         self._is_serial = is_serial
         self._keeps = keeps
-        self._imported = copy_context()
-        self._names = {*_names_of_variables()}
+        self._is_empty = is_empty
+        self._report = report or SharingWarning()
+        self._imported = Context() if is_empty else copy_context()
+        self._names = set() if is_empty else {*_names_of_variables()}
         self._in_use = threading.Lock()  # even one slot goes on beside a job that has timed out
         self._importing = threading.Lock()
         self._storing = threading.Lock()
@@ -74,7 +103,10 @@ class ThreadVariables:
                     "them, or you use --pool process"
                 )
             if not self._keeps:
-                return self._new_context(has_all).run(self._watch_imports, call)
+                context = self._new_context(has_all)
+                if has_all:
+                    context.run(copy_values, self._report)
+                return context.run(call if self._is_empty else partial(self._watch_imports, call))
             if not hasattr(self._kept, "context"):
                 self._kept.context, self._kept.has_all = self._new_context(has_all), has_all
             elif has_all and not self._kept.has_all:  # this thread began beside a hanging job
@@ -94,7 +126,7 @@ class ThreadVariables:
     def load(self, name: str, importer: Callable[[str], object]) -> None:
         """Import *name* before a job that needs it, so that later jobs get what the import sets."""
         module = name.rpartition(".")[0]
-        if self._keeps or module in self._loaded:
+        if self._keeps or self._is_empty or module in self._loaded:
             return
         with self._storing:
             lock = self._module_locks.setdefault(module, threading.Lock())
@@ -144,7 +176,7 @@ class ThreadVariables:
                 if _settings_of(value) != _settings_of(_UNTOUCHED):
                     context.run(variable.set, value.copy())
             elif has_all:
-                is_changed_in_place = variable.name == _ASGIREF and isinstance(value, dict)
+                is_changed_in_place = variable.name == ASGIREF and isinstance(value, dict)
                 context.run(variable.set, value.copy() if is_changed_in_place else value)
         # Newer releases of asgiref hide their variables from a thread that has not adopted them.
         adopt = getattr(sys.modules.get("asgiref.sync"), "_restore_context", None)
@@ -178,7 +210,7 @@ def _names_of_variables() -> Iterator[str]:
     """Yield what a job would miss of the current context if it got only that of ``decimal``."""
     for variable, value in copy_context().items():
         is_empty = value is None or (isinstance(value, list | dict) and not value)
-        if not (is_empty or isinstance(value, decimal.Context) or variable.name == _ASGIREF):
+        if not (is_empty or isinstance(value, decimal.Context) or variable.name in _NOT_MISSED):
             yield variable.name
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if not getattr(settings, "configured", False):
