@@ -33,6 +33,7 @@ from kvtwist.api.operations import (
     checked_version,
 )
 from kvtwist.api.records import BatchResult, CallReport, Change, Record, TransactionResult
+from kvtwist.client import fallback
 from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.delete_record import delete_prefix
 from kvtwist.client.json_values import JSON_TYPES, from_json, to_json
@@ -404,7 +405,9 @@ class Client(Recipes, HasTypedViews):
 
         Concurrent updates of one client share a read and a write, so `change` may get the result of
         the update before it. If it reads the version of that record, it is called again after the
-        write.
+        write. That read ends the first call with a ``BaseException``, so release any lock in a
+        ``with`` or ``finally`` block. C code that reads the whole record, such as msgspec or the
+        ``%`` operator, sees a placeholder for the version, so read ``record.version`` first.
 
         :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
         :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
@@ -860,8 +863,12 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
 
     :raises ConfigurationError: when there are none, or one cannot be read.
     """
+    default = fallback.current
     if peers is None:
         peers = os.environ.get(PEERS_VARIABLE)
+    if peers is None and default is not None:
+        default.was_used = True
+        return default.addresses
     if peers is None:
         raise ConfigurationError(
             f'name some nodes: Client(":8001,:8002"), or the variable {PEERS_VARIABLE}'
@@ -869,4 +876,7 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
     texts = [peers] if isinstance(peers, str) else checked_list("peers", peers)
     if not all(isinstance(each, str) for each in texts):
         raise TypeError(f'peers are strings such as "host:8001", not {peers!r}')
-    return parse_addresses(peers if isinstance(peers, str) else texts)
+    addresses = parse_addresses(peers if isinstance(peers, str) else texts)
+    if default is not None and {*addresses}.isdisjoint(default.addresses):
+        default.was_passed_over = True
+    return addresses

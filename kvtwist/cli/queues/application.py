@@ -16,8 +16,8 @@ from click.core import ParameterSource
 
 from kvtwist import aio, blocking
 from kvtwist.cli.group import Invocation
-from kvtwist.cli.queues.default_peers import DefaultPeers
 from kvtwist.cli.queues.names import find, own_name
+from kvtwist.cli.queues.unnamed_cluster import FIRST_ERROR_VARIABLE, UnnamedCluster, summary
 from kvtwist.client import Client
 from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, NO_CERT, PEERS_VARIABLE
 from kvtwist.core.text import excerpt
@@ -44,8 +44,12 @@ class Application:
         source = click.get_current_context().find_root().get_parameter_source("peers")
         options = invocation.client_options()
         blocking.Client(**options)  # reports bad options before the application does
-        self._default = DefaultPeers(source is ParameterSource.DEFAULT)
-        self._first_peers = os.environ[PEERS_VARIABLE] = options["peers"]
+        self._unnamed: UnnamedCluster | None = None
+        if source is ParameterSource.DEFAULT or FIRST_ERROR_VARIABLE in os.environ:
+            self._unnamed = UnnamedCluster(options["peers"])
+            click.get_current_context().call_on_close(self._unnamed.close)
+        else:
+            os.environ[PEERS_VARIABLE] = options["peers"]
         flags = {
             PEERS_VARIABLE: options["peers"] if source is ParameterSource.COMMANDLINE else None,
             CERT_VARIABLE: options["cert"],
@@ -75,21 +79,38 @@ class Application:
             raise ValueError(f"{excerpt(target)} is not MODULE:NAME, such as shop.tasks:send")
         if (directory := os.path.realpath(".")) not in sys.path[:1]:
             sys.path.insert(0, directory)
-        try:
-            with self._default.replaceable():
-                __import__(module)  # `import_module` would add importlib to the traceback
-        except (Exception, SystemExit) as error:
-            if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-                raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-            traceback.print_exc()
-            raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
+        if not self._import(module, directory):
+            self._import(module, directory)
         try:
             return attrgetter(name)(sys.modules[module])
         except AttributeError:
             raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
 
+    def _import(self, module: str, directory: str) -> bool:
+        """Return false if the import must be repeated, now that the default is exported."""
+        try:
+            __import__(module)  # `import_module` would add importlib to the traceback
+        except (Exception, SystemExit) as error:
+            if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+                raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
+            unnamed, text = self._unnamed, f"the import of {excerpt(module)} has failed"
+            if unnamed is not None and unnamed.may_cure(error):
+                self._invocation.printer.error(
+                    f"starting again with the default {PEERS_VARIABLE}={self._invocation.peers}, "
+                    f"in case {excerpt(module)} needs that variable"
+                )
+                unnamed.start_again(error)
+                return False
+            if unnamed is not None and unnamed.first_error not in ("", summary(error)):
+                text += f". Without {PEERS_VARIABLE}, the error was {unnamed.first_error}"
+            traceback.print_exc()
+            raise click.ClickException(text) from error
+        return True
+
     def choose_cluster(self) -> None:
         """Make the client of the named queues. Call this after all imports, and before `queue`."""
+        if self._unnamed is not None:
+            self._unnamed.export()
         if PEERS_VARIABLE not in self._flags:
             self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
         if self._invocation.cert == "":
@@ -98,21 +119,10 @@ class Application:
         self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
 
     def warn_of_conflicting_settings(self) -> None:
-        """Log where the application's own clients may have other settings than the worker."""
-        if self._default.may_hide_a_setting:
-            write_record(
-                f"the application has found the worker's default {PEERS_VARIABLE}="
-                f"{self._first_peers}, which may hide its own setting: "
-                "set the variable, or pass --peers",
-                None,
-            )
-        if self._default.was_read and self._invocation.peers != self._first_peers:
-            write_record(
-                f"the application has read the default {PEERS_VARIABLE}={self._first_peers}, and "
-                f"then set it to {self._invocation.peers}, so its first clients may use another "
-                "cluster: load the settings first, or pass --peers",
-                None,
-            )
+        """Log who uses the default, and where the application may have other settings."""
+        if self._unnamed is not None:
+            for text in self._unnamed.warnings(bool(self._named)):
+                write_record(text, None)
         for variable, value in self._flags.items():
             if os.environ.get(variable, "") != value:
                 write_record(

@@ -17,6 +17,7 @@ from kvtwist import aio, blocking
 from kvtwist.cli.program import cli
 from kvtwist.cli.queues.application import Application
 from kvtwist.client import Client
+from kvtwist.errors import ConfigurationError
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
 from kvtwist.workers import command_line, process
 from tests.manual import block
@@ -113,16 +114,20 @@ class ArgumentTests(SynchronousTestCase):
         for peers in (
             "",
             "os.environ['KVTWIST_PEERS']",
-            "os.getenv('KVTWIST_PEERS', ':2')",
             "os.getenv('KVTWIST_PEERS').split(',')",
             "{k.lower(): v for k, v in os.environ.items()}['kvtwist_peers']",
         ):
-            source = f"del os.environ['ONCE']; kv = Client({peers})"
-            self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
+            self.assertEqual(self.peers_after(f"kv = Client({peers})"), [8001, 8001])
+            self.assertEqual(os.environ["KVTWIST_PEERS"], ":8001")
+
+    def test_the_default_ends_with_a_command_that_fails(self):
+        self.write_shop("")
+        self.assert_refused("shop:absent q", "has no")
+        self.assertRaises(ConfigurationError, blocking.Client)
 
     def test_an_import_that_insists_on_the_variable_gets_the_default(self):
-        source = "del os.environ['ONCE']; assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
-        self.assertEqual(self.peers_after(source, ONCE=""), [8001, 8001])
+        source = "assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
+        self.assertEqual(self.peers_after(source), [8001, 8001])
 
     def test_the_first_setting_of_a_missing_variable_wins(self):
         kind = type(os.environ)
@@ -147,25 +152,27 @@ class ArgumentTests(SynchronousTestCase):
             with self.assertNoLogs("kvtwist"):
                 self.assertEqual(self.peers_after(source), [2, 2])
 
-    def test_an_import_that_tests_for_the_variable_finds_the_default_and_causes_a_warning(self):
+    def test_an_import_that_tests_for_the_variable_keeps_its_own_cluster(self):
         """python-decouple reads ``.env`` in the first way."""
         for source in (
             "kv = Client(None if 'KVTWIST_PEERS' in os.environ else ':2')",
-            "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':2'\nkv=Client()",
+            "kv = Client(os.getenv('KVTWIST_PEERS', ':2'))",
         ):
             with self.assertLogs("kvtwist") as logs:
-                self.assertEqual(self.peers_after(source), [8001, 8001])
+                self.assertEqual(self.peers_after(source), [8001, 2])
             self.assertIn("set the variable, or pass --peers", logs.output[0])
+        source = "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':2'"
+        self.assertEqual(self.peers_after(f"{source}\nkv = Client()"), [2, 2])
 
     def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
         for flag in ("peers=:3", "cert=", "cluster-id="):
             variable = "KVTWIST_" + flag.partition("=")[0].upper().replace("-", "_")
             self.write_shop(f"os.environ.setdefault('{variable}', ':2')")
             with self.assertNoLogs("kvtwist"):
-                self.plan(f"shop:handle q --{flag}")
+                self.plan(f"shop:handle q --peers=:3 --{flag}")
             self.write_shop(f"os.environ['{variable}'] = ':2'")
             with self.assertLogs("kvtwist") as logs:
-                self.plan(f"shop:handle q --{flag}")
+                self.plan(f"shop:handle q --peers=:3 --{flag}")
             self.assertIn(variable, logs.output[0])
             del os.environ[variable]
 
