@@ -9,7 +9,6 @@ from tests.releases import RELEASES, REPOSITORY, export
 _CONTAINERS = (
     # the image, and what both machines run
     "contrib/docker/Dockerfile*",
-    "docs/operations/backup.md",
     "docs/operations/proxies.md",
     "tests/vm/*.sh",
     "tests/vm/images.py",

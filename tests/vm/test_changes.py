@@ -50,8 +50,9 @@ class ChangeTests(SynchronousTestCase):
         self.assertEqual([each for each in patterns if not any(REPOSITORY.glob(each))], [])
 
     def test_each_guide_that_a_part_runs_concerns_it(self):
+        """The machine for systemd runs the commands that all parts share."""
         for part, patterns in changes.CONCERNS.items():
-            files = (REPOSITORY / f"tests/vm/{name}.py" for name in (part, "part"))
-            guides = re.findall(r'block\(\s*"(.*?)"', "".join(map(Path.read_text, files)))
+            source = (REPOSITORY / f"tests/vm/{part}.py").read_text()
+            guides = re.findall(r'block\(\s*"(.*?)"', source)
             self.assertIn(f"operations/{part}.md", guides)
             self.assertEqual({f"docs/{each}" for each in guides} - {*patterns}, set())
