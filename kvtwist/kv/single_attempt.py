@@ -10,9 +10,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvtwist.core.state.operations import VersionCondition
-from kvtwist.core.state.records import ABSENT, EXISTS
 from kvtwist.errors import ConditionsFailed, KvtwistError, Unavailable
+from kvtwist.kv.sending.aborts import false_conditions
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.wire.amp.codec import Values
@@ -43,7 +42,7 @@ class SingleAttempt(Request):
         if not self.write_attempts.is_unknown:
             raise self._aborted()
         self._original = self._original or self.arguments
-        never = VersionCondition(self.key, ABSENT), VersionCondition(self.key, EXISTS)
+        never = false_conditions(self.key)
         self.arguments = self._original | {"conditions": never, "operations": ()}
         self.work_seconds = 0.0
         super().begin_retries()

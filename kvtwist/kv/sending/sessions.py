@@ -21,6 +21,9 @@ unknown (C6).
 Rule 4: after a reconnection or a freeze, only the writes that may have been carried out continue in
 a session (`kvtwist.kv.sending.session_scope`). The others start again in another one.
 
+Rule 5: a write that ends while an attempt has no answer is reported as abandoned, because later
+writes of its keys must not pass it (`kvtwist.kv.sending.abandoned_writes`).
+
 The first write to a partition opens the session, and other writes wait for it. In a cluster in
 memory, a `Put` has no session and is sent once, because a session would cost more than the write.
 """
@@ -63,11 +66,13 @@ class ClientSession:
     """A session in one partition.
 
     :param scope: limits the new writes that may use it; ``None`` allows all.
+    :param key: with which it was opened.
 
     :ivar partition: the partition's number.
     :ivar generation: the last known version of the partition's membership.
     :ivar mark: the lowest unanswered seq.
     :ivar is_expired: whether the partition or the client has ended its use for new writes.
+    :ivar on_mark_stored: called with the mark of each write that has succeeded.
 
     **Invariant:** mark <= every unanswered seq < mark + `ANSWERS_MAX`.
     """
@@ -81,13 +86,22 @@ class ClientSession:
         "generation",
         "id",
         "is_expired",
+        "key",
         "mark",
+        "on_mark_stored",
         "partition",
     )
 
     def __init__(
-        self, partition: int, id: int, generation: int, scope: SessionScope | None = None
+        self,
+        partition: int,
+        id: int,
+        generation: int,
+        scope: SessionScope | None = None,
+        key: bytes = b"",
     ) -> None:
+        self.key = key
+        self.on_mark_stored: Callable[[int], None] | None = None
         self._scope = scope
         self.partition = partition
         self.id = id
@@ -145,6 +159,12 @@ class ClientSession:
             self.mark = mark
             if self._waiting:
                 self._serve()
+
+    def copy_for(self, seq: int) -> ClientSession:
+        """Return a copy in which only the ended write with *seq* is unanswered, for its abort."""
+        copied = ClientSession(self.partition, self.id, self.generation)
+        copied.mark, copied._unanswered = self.mark, {seq}
+        return copied
 
     def expire(self) -> None:
         """Start no more writes in this session."""
@@ -206,6 +226,7 @@ class ClientSessions:
     :param open_session: sends an `kvtwist.wire.commands.OpenSession` for a key, with a deadline.
         It can add the session's ``scope`` to the answer.
     :param seconds: the clock for deadlines.
+    :param on_abandoned: called with the session, seq, command and arguments of such a write.
 
     :ivar by_partition: an entry for each partition; empty while the client does not know the
         cluster.
@@ -216,7 +237,9 @@ class ClientSessions:
         reactor: Any,
         open_session: Callable[[bytes, float], Deferred[Values]],
         seconds: Callable[[], float],
+        on_abandoned: Callable[[ClientSession, int, Any, Values], None] | None = None,
     ) -> None:
+        self.on_abandoned = on_abandoned
         self._reactor = reactor
         self._open_session = open_session
         self._seconds = seconds
@@ -297,7 +320,7 @@ class ClientSessions:
         try:
             answer = await self._open_session(key, deadline)
             session = ClientSession(
-                partition, answer["session"], answer["generation"], answer.get("scope")
+                partition, answer["session"], answer["generation"], answer.get("scope"), key
             )
         except BaseException:
             self._reactor.callLater(0, self._opening_ended, entry, None)
@@ -343,7 +366,7 @@ class WriteAttempts:
     :ivar is_unknown: whether an earlier attempt may have been carried out.
     """
 
-    __slots__ = ("_seq", "_session", "_sessions", "is_unknown")
+    __slots__ = ("_arguments", "_command", "_mark", "_seq", "_session", "_sessions", "is_unknown")
 
     def __init__(
         self, sessions: ClientSessions, session: ClientSession | None = None, seq: int = 0
@@ -351,6 +374,9 @@ class WriteAttempts:
         self._sessions = sessions
         self._session = session
         self._seq = seq
+        self._mark = 0  # no attempt that may be carried out has a lower one
+        self._command: Any = None
+        self._arguments: Values | None = None  # only while an attempt may still be carried out
         self.is_unknown = False
 
     def try_begin(self, command: type[amp.Command], partition: int) -> bool:
@@ -392,18 +418,54 @@ class WriteAttempts:
         if session.admit(connection, now, deadline):
             return False
         self._sessions.forget(session)
-        self.end()
+        self.leave_session()
         return True
+
+    def leave_session(self) -> None:
+        """Free the place of a write that has no attempt which may still be carried out."""
+        self._arguments = None
+        self.end()
 
     def request_id(self) -> bytes | None:
         """The ``request_id`` for the next attempt; ``None`` for a write without a session."""
-        return None if self._session is None else self._session.request_id(self._seq)
+        session = self._session
+        if session is None:
+            return None
+        if not self.is_unknown:
+            self._mark = session.mark
+        return session.request_id(self._seq)
+
+    def passes(self, session: ClientSession, seq: int) -> bool:
+        """Return whether its `request_id` has a mark above this *seq* of *session*."""
+        return session is self._session and seq < self._mark
+
+    def note_attempt(self, command: Any, arguments: Values) -> None:
+        """Note that the client sends the write now."""
+        if not self.is_unknown:
+            self._command, self._arguments = command, arguments
+
+    def succeed(self) -> None:
+        """End a write that the partition has carried out."""
+        session = self._session
+        if session is not None:
+            self._session = self._arguments = None
+            if session.on_mark_stored is not None:
+                session.on_mark_stored(self._mark)
+            session.end(self._seq)
 
     def end(self) -> None:
         """The write is over: free its place in the session."""
         session, self._session = self._session, None
+        arguments, self._arguments = self._arguments, None
         if session is not None:
+            if arguments is not None and self._sessions.on_abandoned is not None:
+                self._sessions.on_abandoned(session, self._seq, self._command, arguments)
             session.end(self._seq)
+
+    def _end_attempt(self, error: KvtwistError) -> None:
+        is_unknown = self.is_unknown or isinstance(error, OutcomeUnknown)
+        if not is_unknown or isinstance(error, CONDITION_ERRORS):  # the session has stored those
+            self._arguments = None
 
     def classify_error(self, command: type[amp.Command], error: KvtwistError) -> KvtwistError:
         """Decide what the error of one attempt means for the write.
@@ -415,6 +477,7 @@ class WriteAttempts:
         :raises KvtwistError: the final error of the write.
         """
         session = self._session
+        self._end_attempt(error)
         if session is None:
             if not (isinstance(error, WrongGeneration) or is_retryable(command, error)):
                 raise error

@@ -35,6 +35,7 @@ from tests.simulation.nodes import lasting
 from tests.simulation.nodes.clients import EXPIRING, PAIR, ClientProcess
 from tests.simulation.nodes.faults import VISITOR_IP, Nemesis
 from tests.simulation.nodes.history import GRACE_SECONDS, History
+from tests.simulation.nodes.impatient import ImpatientWriter
 from tests.simulation.nodes.invariants import Breakdown, Inspector
 from tests.simulation.nodes.judging import judge
 from tests.simulation.nodes.keys import keys_of, one_in_each
@@ -140,6 +141,7 @@ class Simulation:
         self.lock_users = LockUsers(plan.seed, self.network, self.history, self.addresses)
         self.watcher = Watcher(plan, self.network, self.history, self.addresses)
         self.serverless = Serverless(plan.seed, self.network, self.history, self.addresses)
+        self.impatient = ImpatientWriter(plan.seed, self.network, self.history, self.addresses)
         self.status = StatusCheck(self.network, self.machines, self.inspector)
         self._logged: list[str] = []
 
@@ -242,6 +244,7 @@ class Simulation:
         self.nemesis.begin()
         self._run_for(self.plan.chaos_seconds)
         self.serverless.stop()
+        self.impatient.stop()
         self.nemesis.stop()
 
     def _start_programs(self) -> None:
@@ -251,6 +254,8 @@ class Simulation:
             self.lock_users.start()
         if self.plan.seed % 3 == 1:
             self.serverless.start()
+        if self.plan.seed % 3 == 2:
+            self.impatient.start()
 
     def _lost_groups(self) -> set[int]:
         """The groups that only salvage can help, once it is decided which ones these are."""

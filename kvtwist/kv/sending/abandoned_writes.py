@@ -1,0 +1,265 @@
+"""Keeps a write that the client has abandoned from undoing the client's later writes.
+
+A write is *abandoned* if it has timed out or was cancelled while an attempt had no answer. A relay
+or a frozen node may still deliver that attempt. So a later write of one of its keys is sent only if
+
+1. it is in the same session, and carries a mark above the abandoned seq. The partition refuses that
+   seq from then on, which costs nothing. This does not hold for gateways, which store few marks.
+2. Or both only set the same TTL, as the renewals of a lock do.
+3. Or the abandoned write was aborted (`kvtwist.kv.sending.aborts`).
+
+Writes of other keys never wait, but start the aborts in their partition, so that the client can
+forget those writes. An abort takes no new seq, so a copy of the process may send it too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.core.state.commands import OPERATIONS_MAX
+from kvtwist.core.state.operations import Get, Touch
+from kvtwist.errors import KvtwistError, NotSent, Refused, SessionRefused
+from kvtwist.kv.sending.aborts import Abort, false_conditions
+from kvtwist.kv.sending.links import log_if_bug
+from kvtwist.kv.sending.request import Runner
+from kvtwist.kv.sending.sessions import ClientSession, WriteAttempts
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+
+ABORTS_MAX: Final = 64
+"""So many writes of one session are aborted at once."""
+ABANDONED_MAX: Final = 2048
+"""A session with so many is replaced. That needs a commit, so an outage cannot add ever more."""
+
+Changes: TypeAlias = dict[bytes, int | None]
+"""The keys that a write changes, each with its ``ttl_ms`` if the write only touches it."""
+
+
+def changes_of(command: Any, arguments: Values) -> Changes:
+    if "operations" not in arguments:
+        return {arguments["key"]: (arguments["ttl_ms"] or 0) if command is commands.Touch else None}
+    changes: Changes = {}
+    for each in arguments["operations"]:
+        if isinstance(each, Touch) and each.key not in changes:
+            changes[each.key] = each.ttl_ms
+        elif not isinstance(each, Get):
+            changes[each.key] = None
+    return changes
+
+
+class _Write(NamedTuple):
+    """:ivar is_large: whether its answer may have too many parts for a `Batch`."""
+
+    keys: tuple[bytes, ...]
+    is_large: bool
+
+
+class _OfSession:
+    """The abandoned writes of one session, and their running aborts, both by seq.
+
+    :ivar deadline: the client tries to abort them until then.
+    """
+
+    def __init__(self, session: ClientSession) -> None:
+        self.session = session
+        self.writes: dict[int, _Write] = {}
+        self.aborts: dict[int, Abort] = {}
+        self.highest_seq = 0
+        self.deadline = 0.0
+
+
+class _OfKey:
+    """The abandoned writes of one key as in `Changes`, and the waits for them with deadlines."""
+
+    def __init__(self) -> None:
+        self.writes: dict[tuple[_OfSession, int], int | None] = {}
+        self.waits: dict[Deferred[None], float] = {}
+
+
+class AbandonedWrites:
+    """The abandoned writes of one client that may still be applied.
+
+    :ivar by_partition: empty if there are none.
+    :ivar are_marks_stored: whether the cluster stores the mark of each write.
+    """
+
+    def __init__(self, reactor: Any, runner: Runner, seconds: Callable[[], float]) -> None:
+        self._reactor = reactor
+        self._runner = runner
+        self._seconds = seconds
+        self._by_key: dict[bytes, _OfKey] = {}
+        self.by_partition: dict[int, dict[ClientSession, _OfSession]] = {}
+        self.are_marks_stored = False
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a write waits for an abort."""
+        return any(each.waits for each in self._by_key.values())
+
+    def add(self, session: ClientSession, seq: int, command: Any, arguments: Values) -> None:
+        """Note that the client has abandoned a write."""
+        if not (changes := changes_of(command, arguments)):
+            return
+        sessions = self.by_partition.setdefault(session.partition, {})
+        own = sessions.setdefault(session, _OfSession(session))
+        parts = max(len(arguments.get(name, ())) for name in ("conditions", "operations"))
+        own.writes[seq] = _Write(tuple(changes), parts > OPERATIONS_MAX)
+        own.highest_seq = max(own.highest_seq, seq)
+        if self.are_marks_stored:
+            session.on_mark_stored = partial(self._forget_below, own)
+        if len(own.writes) >= ABANDONED_MAX:
+            session.is_expired = True
+        deadline = 0.0
+        for key, ttl_ms in changes.items():
+            entry = self._by_key.setdefault(key, _OfKey())
+            entry.writes[own, seq] = ttl_ms
+            deadline = max([deadline, *entry.waits.values()])
+        if deadline:
+            self._abort_until(own, deadline)
+
+    def blocked_key(self, changes: Changes, attempts: WriteAttempts | None) -> bytes | None:
+        """Return a key for which a write must `wait` before its next attempt, if there is one."""
+        if attempts is not None and attempts.is_unknown:
+            return None  # it has passed this check, and only concurrent writes have ended since
+        for key, ttl_ms in changes.items():
+            if (entry := self._by_key.get(key)) is None:
+                continue
+            for (own, seq), earlier_ttl_ms in reversed(entry.writes.items()):
+                if ttl_ms is not None and ttl_ms == earlier_ttl_ms:
+                    continue
+                if entry.waits or not self._is_refused_after(attempts, own.session, seq):
+                    return key
+        return None
+
+    def _is_refused_after(
+        self, attempts: WriteAttempts | None, session: ClientSession, seq: int
+    ) -> bool:
+        return self.are_marks_stored and attempts is not None and attempts.passes(session, seq)
+
+    def abort_beside(self, partition: int, attempts: WriteAttempts | None, deadline: float) -> None:
+        """Start the aborts that a write to *partition* does not make needless."""
+        for session, own in [*self.by_partition.get(partition, {}).items()]:
+            if own.aborts or own.highest_seq >= session.mark:
+                continue
+            if not self._is_refused_after(attempts, session, own.highest_seq):
+                self._abort_until(own, deadline)
+
+    def wait(self, key: bytes, deadline: float) -> Deferred[None]:
+        """Abort the abandoned writes of a `blocked_key`. Waits for one key end in their order.
+
+        :raises KvtwistError: if that fails, or takes until *deadline*.
+        """
+        entry = self._by_key[key]
+        waiting: Deferred[None] = Deferred(lambda each: self._cancelled(entry, each))
+        entry.waits[waiting] = deadline
+        left_seconds = max(0.0, deadline - self._seconds())
+        timer = self._reactor.callLater(left_seconds, self._time_out, entry, waiting)
+        waiting.addBoth(_stop_timer, timer)
+        for own in dict.fromkeys([own for own, _ in entry.writes]):
+            self._abort_until(own, deadline)
+        return waiting
+
+    def _cancelled(self, entry: _OfKey, waiting: Deferred[None]) -> None:
+        del entry.waits[waiting]
+
+    def _time_out(self, entry: _OfKey, waiting: Deferred[None]) -> None:
+        del entry.waits[waiting]
+        errors = (each.last_error for own, _ in entry.writes for each in own.aborts.values())
+        waiting.errback(_not_sent(next(filter(None, errors), None)))
+
+    def _abort_until(self, own: _OfSession, deadline: float) -> None:
+        own.deadline = max(own.deadline, deadline)
+        while len(own.aborts) < ABORTS_MAX and self._seconds() < own.deadline:
+            if (seq := self._next_seq(own)) is None:
+                return
+            abort = own.aborts[seq] = self._abort_of(own, seq)
+            abort.addBoth(self._abort_ended, own, seq)
+            self._runner.start(abort)
+
+    def _next_seq(self, own: _OfSession) -> int | None:
+        """Choose a write to abort. A stored mark ends all that are below it, so one is enough."""
+        mark = own.session.mark if self.are_marks_stored else 0
+        seq = max(own.writes.keys() - own.aborts.keys(), default=None)
+        if seq is not None and any(seq < each < mark for each in own.aborts):
+            return None
+        return seq
+
+    def _abort_of(self, own: _OfSession, seq: int) -> Abort:
+        session = own.session
+        command: Any = commands.Batch
+        # The session's key has passed the checks of rights and sizes. The write's may not have.
+        arguments: Values = {"key": session.key, "conditions": (), "operations": ()}
+        if not (self.are_marks_stored and seq < session.mark):  # conditions wait for locked keys
+            arguments["conditions"] = false_conditions(session.key)
+            command = commands.Transaction if own.writes[seq].is_large else command
+        seconds = own.deadline - self._seconds()
+        attempts = WriteAttempts(self._runner.sessions, session.copy_for(seq), seq)
+        attempts.is_unknown = True  # like any retry, it must stay in its session
+        return Abort(self._runner, command, arguments, own.deadline, seconds, attempts)
+
+    def _abort_ended(self, result: object, own: _OfSession, seq: int) -> None:
+        abort, error = own.aborts.pop(seq), None
+        if isinstance(result, Failure):
+            log_if_bug(result)
+            error = getattr(result.value, "__cause__", None) or abort.last_error or result.value
+        if error is None:
+            self._forget(own, own.writes.keys() & {seq})
+        elif isinstance(error, SessionRefused) and error.reason == "unknown":
+            self._forget(own, [*own.writes])
+        elif isinstance(error, SessionRefused) and error.reason == "below_mark":
+            self._forget_below(own, seq + 1)
+        elif not abort.end_seconds <= self._seconds() < own.deadline:
+            own.deadline = 0.0
+            keys = [key for write in own.writes.values() for key in write.keys]
+            _end_waits([self._by_key[key] for key in keys], error)
+        self._abort_until(own, own.deadline)
+
+    def _forget_below(self, own: _OfSession, mark: int) -> None:
+        self._forget(own, [seq for seq in own.writes if seq < mark])
+
+    def _forget(self, own: _OfSession, seqs: Iterable[int]) -> None:
+        """Drop writes that can no longer be applied, and let the writes go that have waited."""
+        freed, session = [], own.session
+        for seq in seqs:
+            for key in own.writes.pop(seq).keys:
+                del self._by_key[key].writes[own, seq]
+                if not self._by_key[key].writes:
+                    freed.append(self._by_key.pop(key))
+            if not own.writes:
+                session.on_mark_stored = None
+                del self.by_partition[session.partition][session]
+                if not self.by_partition[session.partition]:
+                    del self.by_partition[session.partition]
+        _end_waits(freed, None)
+
+
+def _end_waits(entries: Iterable[_OfKey], error: BaseException | None) -> None:
+    for waits, waiting in [(entry.waits, each) for entry in entries for each in entry.waits]:
+        if waits.pop(waiting, None) is None:  # a callback of another one has cancelled it
+            continue
+        if error is None:
+            waiting.callback(None)
+        else:
+            waiting.errback(_not_sent(error))
+
+
+def _stop_timer(result: Any, timer: Any) -> Any:
+    if timer.active():
+        timer.cancel()
+    return result
+
+
+def _not_sent(error: BaseException | None) -> KvtwistError:
+    """Return the error of a write that has waited in vain for an abort with this *error*."""
+    if isinstance(error, Refused):
+        return error
+    return NotSent(
+        "the write was not sent, because an earlier write of its key has an unknown outcome, and "
+        f"could not be aborted: {error or 'the node is silent'}",
+        waiting_for=getattr(error, "waiting_for", ()),
+    )
