@@ -193,7 +193,19 @@ tests:
         values: "1x10"
       - series: 'kvtwist_slow_disk{job="kvtwist", instance="b"}'
         values: "0x6 1 1 0x2"
+      - series: 'kvtwist_cpu_starved{job="kvtwist", instance="b"}'
+        values: "0x6 1 1 0x2"
+      - series: 'kvtwist_cpu_starved{job="kvtwist", instance="c"}'
+        values: "1x10"
     alert_rule_test:
+      - eval_time: 2m
+        alertname: NodeStarved
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: c, severity: warning}
+            exp_annotations:
+              summary: "c has given up leadership, because it is starved of CPU time."
+              description: "Writes wait for it if another node fails. Raise its CPU limit, or find out what else runs on its machine."
+              runbook: "docs/operations/runbooks.md#a-node-is-starved-of-cpu-time"
       - eval_time: 2m
         alertname: DiskSlowerThanOthers
         exp_alerts:

@@ -127,6 +127,16 @@ groups:
           description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
           runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
+      - alert: NodeStarved
+        expr: kvtwist_cpu_starved == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has given up leadership, because it is starved of CPU time."
+          description: "Writes wait for it if another node fails. Raise its CPU limit, or find out what else runs on its machine."
+          runbook: "docs/operations/runbooks.md#a-node-is-starved-of-cpu-time"
+
       - alert: DiskUnknown
         expr: kvtwist_disk_unknown == 1
         for: 3m

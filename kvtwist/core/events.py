@@ -28,7 +28,8 @@ has no events.
 ``hand_over``
     The node leads ``partition``, and asks another member, ``to``, to lead it. The ``cause`` is
     "owner" (this member is back), "stopping", "disk" (the node cannot write), "slow" (its disk is
-    slow), "unreadable" (it cannot read a snapshot) or "move" (its own replica must go).
+    slow), "starved" (of CPU time), "unreadable" (it cannot read a snapshot) or "move" (its own
+    replica must go).
 ``membership``
     The node leads ``partition``, and changes its replicas. The ``change`` is "add" (``member`` gets
     a copy), "promote" (it has the copy, and votes) or "remove".
@@ -48,6 +49,9 @@ has no events.
 ``disk_speed``
     The node's syncs take ``sync_ms``. If it ``is_slow``, it gives up leadership; otherwise it takes
     it again.
+``cpu_share``
+    The node gets a ``share`` of a core, in thousandths. If it ``is_starved``, it gives up
+    leadership; otherwise it takes it again.
 ``refused``
     The node has refused ``count`` requests or connections in the last second, because of one
     ``limit``, such as "connections_max".
@@ -92,6 +96,7 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "disk": {"condition": str},
     "disk_space": {"is_low": bool},
     "disk_speed": {"is_slow": bool, "sync_ms": int},
+    "cpu_share": {"is_starved": bool, "share": int},
     "refused": {"limit": str, "count": int},
     "dropped": {"reason": str, "count": int},
     "security": {"what": str, "who": str, "detail": str, "count": int},

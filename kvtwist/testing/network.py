@@ -28,6 +28,8 @@ from kvtwist.testing.trace import Trace
 TIMER_LATE_SECONDS = 1e-6
 """The delay of each timer, as in reality. Without it, a rounding error can make a `LoopingCall` run
 twice."""
+CALL_SECONDS = 0.0005
+"""`Host.slow_seconds` of this length count as half the speed."""
 
 Cut: TypeAlias = frozenset[tuple[str, str]]
 """The broken links, as (from, to)."""
@@ -131,6 +133,7 @@ class Host:
 
     :param clock_rate: seconds on its clock for each true second.
     :ivar slow_seconds: the extra time for each call; normally 0.
+    :ivar cpu_share: the part of a core that it gets. It changes only `cpu_seconds`.
     :ivar has_power: whether its kernel runs, which answers for a dead process.
     """
 
@@ -140,6 +143,8 @@ class Host:
         self.is_alive = True
         self.is_frozen = False
         self.slow_seconds = 0.0
+        self.cpu_share = 1.0
+        self._cpu_seconds, self._cpu_counted_at = 0.0, network.clock.now
         self.has_power = True
         self.listening: dict[int, Port] = {}
         self.ports: dict[int, Any] = {}
@@ -197,12 +202,21 @@ class Host:
         else:
             call()
 
+    def cpu_seconds(self) -> float:
+        """Return the CPU time that a process which never sleeps would have had here."""
+        seconds, self._cpu_counted_at = self._clock.now - self._cpu_counted_at, self._clock.now
+        if not self.is_frozen:
+            self._cpu_seconds += seconds * self.cpu_share / (1 + self.slow_seconds / CALL_SECONDS)
+        return self._cpu_seconds
+
     def freeze(self) -> None:
         """Stop the process, like SIGSTOP. The kernel still accepts connections and data."""
+        self.cpu_seconds()
         self.is_frozen = True
 
     def thaw(self) -> None:
         """Continue, with everything that is late."""
+        self.cpu_seconds()
         self.is_frozen = False
         while self.is_alive and self._late and not self.is_frozen:
             self._late.popleft()()

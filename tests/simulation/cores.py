@@ -27,7 +27,7 @@ class Core:
 
     def __init__(self, host, slowness):
         self.busy_seconds = self.longest_seconds = 0.0
-        self._clock = host.network.clock
+        self._host, self._clock = host, host.network.clock
         self.slowness = slowness
         self._due, self._ready = [], {}
         self._steps = None
@@ -91,6 +91,7 @@ class Core:
         if call is None:
             self._steps = None
             return
+        self._host.cpu_share = 1 / max(1, self.slowness)
         tracer = sys.gettrace()
         sys.settrace(self._count if self.slowness else tracer)
         try:

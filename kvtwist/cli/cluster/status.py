@@ -25,6 +25,7 @@ from kvtwist.core.status.health import (
 )
 from kvtwist.core.status.links import unconnected
 from kvtwist.core.status.low_disks import low_disks
+from kvtwist.core.status.slow_members import has_slow_disk
 from kvtwist.core.status.status import IS_OPEN, ClusterStatus, lag_by_member, status_object
 from kvtwist.core.status.summary import not_founded
 from kvtwist.core.text import printable
@@ -330,7 +331,7 @@ def _disk(answer: Values) -> str:
         return condition or "-"
     if answer.get("disk_unknown"):
         return "unknown"
-    return "low" if low_disks({"": answer}) else "slow" if answer.get("is_slow") else "ok"
+    return "low" if low_disks({"": answer}) else "slow" if has_slow_disk(answer) else "ok"
 
 
 def _partition_row(verdict: Verdict) -> tuple[str, ...]:

@@ -1,11 +1,12 @@
 """Who should lead a group next, whatever makes its leader hand over.
 
-Members with slow disks come last, before them distant ones, and before those the replicas that must
+Slow members come last, before them distant ones, and before those the replicas that must
 go. The cause decides who is eligible, and the order among equals::
 
     cause       the leader               eligible voters                     among equals
     owner       is not the best one      better, stable, fast and near       preference
     slow        has a slow disk          wanted, stable and fast             preference
+    starved     lacks CPU time           wanted, stable and fast             preference
     move        must leave the group     wanted and willing                  preference
     stopping    is on a node that stops  willing                             the longest log
     disk        cannot write             willing                             the longest log
@@ -33,7 +34,9 @@ DISTANT_SECONDS: Final = 0.05
 DISTANT_FACTOR: Final = 10
 """A distant member has a longer round trip than that, and so many times that of a majority."""
 
-Cause: TypeAlias = Literal["owner", "slow", "move", "stopping", "disk", "unreadable", "failed"]
+Cause: TypeAlias = Literal[
+    "owner", "slow", "starved", "move", "stopping", "disk", "unreadable", "failed"
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +47,8 @@ class Facts:
     :ivar followers: the ids of the other voters, the longest log first.
     :ivar alive_ticks: for how long each has been alive; 0 if it is silent, or unwilling to lead.
     :ivar round_trips: the seconds of the last pings to each, the oldest first.
-    :ivar slow: those with slow disks.
+    :ivar slow: those with slow disks, and those that are starved of CPU time.
+    :ivar is_starved: whether the leader is.
     """
 
     leader: str
@@ -53,6 +57,7 @@ class Facts:
     alive_ticks: Mapping[str, int]
     round_trips: Mapping[str, Sequence[float]]
     slow: Container[str]
+    is_starved: bool = False
 
 
 def successors(group: Group, facts: Facts, cause: Cause) -> list[tuple[str, int]]:
@@ -79,9 +84,9 @@ def _eligible(group: Group, facts: Facts, cause: Cause) -> dict[str, int]:
     names, ticks_min = [*voters], int(cause != "failed")
     if cause == "owner":
         names = [*takewhile(facts.leader.__ne__, facts.candidates)]
-    elif cause in ("slow", "move"):
+    elif cause in ("slow", "starved", "move"):
         names = [*facts.candidates, *group.members]
-    if cause in ("owner", "slow"):  # this leader can also stay
+    if cause in ("owner", "slow", "starved"):  # this leader can also stay
         names, ticks_min = [name for name in names if name not in facts.slow], STABLE_TICKS
     return {
         name: voters[name]

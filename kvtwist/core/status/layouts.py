@@ -13,7 +13,7 @@ from kvtwist.core.controller.blockers import too_slow
 from kvtwist.core.controller.layout import SHARE_AFTER_SECONDS, SHARE_BYTES
 from kvtwist.core.status.health import NEW, Verdict
 from kvtwist.core.status.low_disks import low_disks
-from kvtwist.core.status.slow_members import slow_members
+from kvtwist.core.status.slow_members import slow_members, starved_members
 from kvtwist.core.status.summary import Summary
 
 SWITCH_IS_STUCK: Final = (
@@ -87,12 +87,14 @@ def _blockers(
     """What is wrong with each holder that is not ready for a switch."""
     replicas = [each for verdict in verdicts for each in verdict.replicas if each.member]
     slow = too_slow({name: each.get("sync_ms") or 0 for name, each in answers.items()})
-    low = low_disks(answers)
+    low, starved = low_disks(answers), starved_members(answers.values())
     if is_shared:  # only an exhausted disk counts, and it has under three quarters of its reserve
         low = {name: each for name, each in low.items() if 4 * each[0] < 3 * each[1]}
     else:
-        slow.update(slow_members(answers.values()))
+        slow.update(slow_members(answers.values()), starved)
     found = {each.member: NEW for each in replicas if not each.is_voter}
     found |= {each.member: each.why for verdict in verdicts for each in verdict.replica_problems}
-    found |= dict.fromkeys(slow, "has a slow disk") | dict.fromkeys(low, "is low on disk space")
+    for name in slow:
+        found[name] = "is starved of CPU time" if name in starved else "has a slow disk"
+    found |= dict.fromkeys(low, "is low on disk space")
     return {each.member: found[each.member] for each in replicas if each.member in found}

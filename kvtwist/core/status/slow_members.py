@@ -1,4 +1,4 @@
-"""What status says about members that have given up leadership, because their disks are slow."""
+"""What status says about members that have given up leadership, because they are slow."""
 
 from __future__ import annotations
 
@@ -8,10 +8,39 @@ from typing import Any
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.words import duration, names
 
+_OTHERS_LEAD = "Other members lead. If one of them fails, writes may be slow."
+
 
 def slow_members(answers: Iterable[Mapping[str, Any]]) -> dict[str, int]:
-    """The milliseconds of a sync, by member."""
-    return {each["name"]: each.get("sync_ms") or 0 for each in answers if each.get("is_slow")}
+    """The milliseconds of a sync, by member with a slow disk."""
+    return {each["name"]: each.get("sync_ms") or 0 for each in answers if has_slow_disk(each)}
+
+
+def has_slow_disk(answer: Mapping[str, Any]) -> bool:
+    return bool(answer.get("is_slow")) and not answer.get("starved_share")
+
+
+def starved_members(answers: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+    """Return the thousandths of a core that each starved member gets."""
+    return {each["name"]: each["starved_share"] for each in answers if each.get("starved_share")}
+
+
+def with_starved_members(summary: Summary, starved: Mapping[str, int]) -> Summary:
+    """Add them to a summary, also beside other problems: they may be the cause."""
+    if not starved:
+        return summary
+    fact = f"{names(starved)} {'is' if len(starved) == 1 else 'are'} starved of CPU time"
+    if summary.level == "good":
+        return Summary("warn", f"Everything can be read and written, but {fact}.", _OTHERS_LEAD)
+    return summary._replace(more=f"{summary.more} {fact}.".lstrip())
+
+
+def starved_member_notes(starved: Mapping[str, int]) -> Iterator[str]:
+    for name, share in starved.items():
+        yield (
+            f"{name} gets only {share / 10:g} % of a CPU core, much less than the other members: "
+            "raise its CPU limit, or find out what else runs on its machine"
+        )
 
 
 def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:
@@ -19,8 +48,7 @@ def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:
         return summary
     has = "has a slow disk" if len(slow) == 1 else "have slow disks"
     text = f"Everything can be read and written, but {names(slow)} {has}."
-    more = "Other members lead. If one of them fails, writes may be slow."
-    return Summary("warn", text, f"A lack of CPU looks the same. {more}")
+    return Summary("warn", text, f"A lack of CPU looks the same. {_OTHERS_LEAD}")
 
 
 def slow_member_notes(slow: Mapping[str, int]) -> Iterator[str]:

@@ -49,7 +49,14 @@ from kvtwist.core.status.notes import distance_notes, notes
 from kvtwist.core.status.overload import with_overload
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
-from kvtwist.core.status.slow_members import slow_member_notes, slow_members, with_slow_members
+from kvtwist.core.status.slow_members import (
+    slow_member_notes,
+    slow_members,
+    starved_member_notes,
+    starved_members,
+    with_slow_members,
+    with_starved_members,
+)
 from kvtwist.core.status.summary import (
     OUT_OF_REACH,
     UP,
@@ -368,6 +375,7 @@ class ClusterStatus:
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
         summary = with_layout(with_doubts(summary, self.doubts()), self.partition_map)
         summary = with_unchecked(with_skews(summary, self.skews), self.unchecked())
+        summary = with_starved_members(summary, starved_members(self.by_name().values()))
         return with_overload(summary, self.overloaded())
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
@@ -396,6 +404,7 @@ class ClusterStatus:
             *map(str, self.skews),
             *map(str, self.unchecked()),
             *slow_member_notes(slow_members(self.by_name().values())),
+            *starved_member_notes(starved_members(self.by_name().values())),
             *low_disk_notes(low_disks(self.by_name())),
             *notes(
                 self.partition_map, self.silent().keys() - self.out_of_reach, groups, old_copies

@@ -31,6 +31,7 @@ HANDS_OVER: Final = {
     "stopping": "before it stops",
     "disk": "because it cannot write",
     "slow": "because its disk is slow",
+    "starved": "because it is starved of CPU time",
     "unreadable": "because it cannot read its data for a snapshot",
     "move": "because it gives up its replica",
 }

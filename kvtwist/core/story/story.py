@@ -14,6 +14,7 @@ from kvtwist.core.story.moves import Memberships
 from kvtwist.core.story.silences import Silences
 from kvtwist.core.story.troubles import (
     Copies,
+    CpuShareChange,
     DiskEpisode,
     DiskSpaceChange,
     DiskSpeedChange,
@@ -64,6 +65,7 @@ class Story:
             "disk": self._disk,
             "disk_space": self._disk_space,
             "disk_speed": self._disk_speed,
+            "cpu_share": self._cpu_share,
             "refused": self._refused,
             "dropped": self._dropped,
             "security": self._security,
@@ -144,6 +146,11 @@ class Story:
         speed = "slow" if event.fields["is_slow"] else "fast"
         change = self._episodes.grow(DiskSpeedChange(event.at_seconds, event.node, speed))
         change.sync_seconds = event.fields["sync_ms"] / 1000
+
+    def _cpu_share(self, event: Event) -> None:
+        state = "starved" if event.fields["is_starved"] else "ok"
+        change = self._episodes.grow(CpuShareChange(event.at_seconds, event.node, state))
+        change.share = event.fields["share"]
 
     def _snapshot(self, event: Event) -> None:
         fields = event.fields

@@ -115,6 +115,25 @@ class DiskSpeedChange(Episode):
         return f"{node} gives up leadership: its syncs take {duration(self.sync_seconds)}."
 
 
+class CpuShareChange(Episode):
+    """A node gets much less CPU time than the others, or no longer does.
+
+    :param subject: the node, and "starved" or "ok".
+    """
+
+    def __init__(self, at_seconds: float, *subject: str) -> None:
+        super().__init__(at_seconds, *subject)
+        self.share = 0
+        self.kind = "cpu ok" if subject[1] == "ok" else "cpu starved"
+        self.level = "good" if self.kind == "cpu ok" else "warn"
+
+    def text(self) -> str:
+        node, state = self.subject
+        if state == "ok":
+            return f"{node} may lead again: the others no longer get much more CPU time."
+        return f"{node} gives up leadership: it gets only {self.share / 10:g} % of a CPU core."
+
+
 class DiskSpaceChange(Episode):
     """The free space of a node's disk has fallen under its reserve, or is above it again.
 

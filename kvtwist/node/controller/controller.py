@@ -141,16 +141,18 @@ class Controller:
         meta = self._replicas.all().get(META)
         self._leading_ticks = self._leading_ticks + 1 if meta is not None and meta.leads else 0
         self._sealing.tick()
-        is_due = number % BALANCE_TICKS == 0
+        reports = self._gossip.reports.items()
+        cpus = [each.cpu for name, each in reports if any(each.cpu) and self._host.is_alive(name)]
+        # The ticks of a starved node are too rare to wait for.
+        is_due = self._host.cpu.tick(cpus) or number % BALANCE_TICKS == 0
         is_looking = is_due or self._sealing.is_urgent
         if is_looking:
             if self._store.condition is StoreCondition.OPEN:
                 self._meta_group.check()
             self._reconfiguration.look(self._host.led_groups())
         if is_due:
-            reports = self._gossip.reports.items()
             disks = {name: each.disk for name, each in reports if each.disk is not None}
-            self._host.compare_disks(self._cluster.founded(), disks)
+            self._host.compare_disks(self._cluster.founded(), disks, number)
             self._host.balance_leaders(self._reconfiguration.changing)
             self._host.note_stalls(number)
             self._sealing.look(
@@ -172,6 +174,7 @@ class Controller:
             sealing.sealed,
             sealing.lagging,
             layout.SPREAD_BYTES,
+            self._host.cpu.report,
         )
 
     def _seen(self) -> Seen:

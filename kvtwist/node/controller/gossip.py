@@ -28,6 +28,7 @@ from kvtwist.core.cluster.groups import SHARED, Group
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.seen import Sealed
+from kvtwist.core.controller.starvation import CpuReport
 from kvtwist.core.swim import Message
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.membership.cluster import Cluster
@@ -58,6 +59,7 @@ class Report(NamedTuple):
     sealed: Sealed | None = None
     lagging: tuple[int, ...] = ()
     spread_bytes: int | None = None
+    cpu: CpuReport = CpuReport()
 
 
 class MapGossip:
@@ -152,6 +154,8 @@ class MapGossip:
             "sealed": report.sealed and astuple(report.sealed),
             "lagging": report.lagging or None,
             "spread_bytes": report.spread_bytes,
+            "cpu_share": report.cpu.share or None,
+            "wants_probes": report.cpu.wants_probes or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -224,6 +228,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
         sealed=sealed,
         lagging=tuple(id for id in shared.voters if id in lagging),
         spread_bytes=arguments.get("spread_bytes"),
+        cpu=CpuReport(arguments.get("cpu_share") or 0, bool(arguments.get("wants_probes"))),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves

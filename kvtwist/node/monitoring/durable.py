@@ -67,6 +67,7 @@ class DurableReports:
             **self._host.node_status()._asdict(),
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
+            "starved_share": self._host.cpu.report.share if self._host.cpu.is_starved else None,
             "distant": sorted(self._host.leader_balancer.distant) or None,
         }
 
@@ -96,7 +97,9 @@ class DurableReports:
         meaning = (
             "1 while the node gives up leadership, because its syncs are much slower than others'."
         )
-        yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.own.is_slow))
+        yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.is_slow))
+        meaning = "1 while the node gives up leadership, because others get much more CPU time."
+        yield gauge("kvtwist_cpu_starved", meaning, int(self._host.cpu.is_starved))
         meaning = (
             "Unix time of the latest complete backup; 0 if there was none since this node started."
         )

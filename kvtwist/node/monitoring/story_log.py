@@ -33,6 +33,8 @@ KINDS: Final = frozenset(
         "disk full",
         "disk slow",
         "disk ok",
+        "cpu starved",
+        "cpu ok",
     )
 )
 """Only these kinds are logged here. Other parts of the node log the rest, with more details."""

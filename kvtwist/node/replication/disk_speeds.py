@@ -12,7 +12,7 @@ from kvtwist.core.cluster.groups import Group
 from kvtwist.core.controller.slow_disks import SYNC_MS_MAX, DiskJudge, commit_sync_ms
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
+from kvtwist.node.replication.cpu_share import CpuShare
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.store import Store
@@ -24,6 +24,7 @@ PROBE_SECONDS: Final = 1.0
 class DiskSpeed(NamedTuple):
     """What a member reports about its disk.
 
+    :ivar is_slow: also for a starved member, so that no release hands leaderships to it.
     :ivar fixed_ms: the part of *sync_ms* that less load would not save.
     """
 
@@ -42,7 +43,9 @@ class DiskSpeeds:
     :ivar fixed_sync_ms: the highest of these, without the time that is due to load.
     """
 
-    def __init__(self, name: str, store: Store, events: NodeEvents) -> None:
+    def __init__(self, name: str, store: Store, events: NodeEvents, cpu: CpuShare) -> None:
+        self._cpu = cpu
+        self._tick = 0
         self._name = name
         self._store = store
         self._events = events
@@ -54,24 +57,34 @@ class DiskSpeeds:
 
     @property
     def own(self) -> DiskSpeed:
-        return DiskSpeed(self._judge.sync_ms, self._judge.is_slow, self._fixed_ms)
+        return DiskSpeed(self._judge.sync_ms, self.is_slow or self._cpu.is_starved, self._fixed_ms)
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the disk is slow. A starved node cannot tell."""
+        return self._judge.is_slow and not self._cpu.is_starved
 
     @property
     def is_very_slow(self) -> bool:
-        return self._judge.is_very_slow
+        return self._judge.is_very_slow or self._cpu.is_starved
 
     def look(
-        self, now: float, alive: Mapping[str, DiskSpeed | None], groups: Mapping[int, Group]
+        self,
+        now: float,
+        tick: int,
+        alive: Mapping[str, DiskSpeed | None],
+        groups: Mapping[int, Group],
     ) -> None:
-        """Called every `BALANCE_TICKS`.
+        """Judge the syncs since the last call, which was at an earlier *tick*.
 
         :param alive: the other members that are. Those of earlier releases report nothing.
         """
         others = {name: each for name, each in alive.items() if each is not None}
         judge, was_slow = self._judge, self._judge.is_slow
         others_ms = [min(each.sync_ms, SYNC_MS_MAX) for each in others.values()]
-        lag_ms = max(0, round(1000 * ((now - self._looked_at) / BALANCE_TICKS - TICK_SECONDS)))
-        self._looked_at = now
+        lag_seconds = (now - self._looked_at) / (tick - self._tick) - TICK_SECONDS
+        lag_ms = SYNC_MS_MAX if self._cpu.is_starved else max(0, round(1000 * lag_seconds))
+        self._looked_at, self._tick = now, tick
         if (seconds := self._store.take_sync_seconds()) is not None:
             self._measured_at = now
             judge.measured(

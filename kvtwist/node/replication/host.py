@@ -30,6 +30,7 @@ from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.replication.cpu_share import CpuShare
 from kvtwist.node.replication.disk_speeds import DiskSpeed, DiskSpeeds
 from kvtwist.node.replication.driving.multiraft import MultiRaft
 from kvtwist.node.replication.driving.recovery import ReplicaRecovery
@@ -136,7 +137,8 @@ class ReplicaHost:
         self._stalls = Stalls()
         self._was_low = False
         self._sealed = 0, 0.0  # the seal of the map, and since when
-        self.disk_speeds = DiskSpeeds(name, store, events)
+        self.cpu = CpuShare(reactor, seconds, events)
+        self.disk_speeds = DiskSpeeds(name, store, events, self.cpu)
         self._is_running = False
         self.groups: Mapping[int, Group] = {}
         store.on_full(self._store_full)
@@ -172,6 +174,7 @@ class ReplicaHost:
         """Stop all replicas and close the store."""
         if self._is_running:
             self._is_running = False
+            self.cpu.stop()
             self._snapshot_sender.stop()
             self._snapshot_receiver.stop()
             self.replicas.stop(why)
@@ -335,6 +338,7 @@ class ReplicaHost:
             {name: self._liveness.alive_ticks(name) for name in names},
             {name: self._transport.round_trips(name) for name in names},
             self.disk_speeds.slow_members,
+            self.cpu.is_starved,
         )
 
     def balance_leaders(self, changing: Iterable[int]) -> None:
@@ -354,12 +358,14 @@ class ReplicaHost:
         if failed:
             self._write_batch.run(self._transport.flush)
 
-    def compare_disks(self, topology: Topology, reported: Mapping[str, DiskSpeed]) -> None:
+    def compare_disks(
+        self, topology: Topology, reported: Mapping[str, DiskSpeed], tick: int
+    ) -> None:
         """:param reported: by the other members."""
         names = (each.name for each in topology.members)
         alive = {name: reported.get(name) for name in names if self._liveness.is_alive(name)}
         speeds, before = self.disk_speeds, self.disk_speeds.commit_sync_ms
-        speeds.look(self._seconds(), alive, self.groups)
+        speeds.look(self._seconds(), tick, alive, self.groups)
         if before or speeds.commit_sync_ms:
             for id, replica in self.replicas.all().items():
                 sync_ms = speeds.commit_sync_ms.get(id, 0)

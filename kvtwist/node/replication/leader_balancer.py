@@ -2,8 +2,8 @@
 stops.
 
 The load is spread evenly, and clients find the leader at once, when each partition is led by its
-owner. So a leader that is not the owner hands over (Raft dissertation, 3.10). So does one with a
-slow disk. This module decides when, and `kvtwist.core.controller.succession` to whom.
+owner. So a leader that is not the owner hands over (Raft dissertation, 3.10). So does a slow or
+starved one. This module decides when, and `kvtwist.core.controller.succession` to whom.
 
 Both wait while the leader sends a snapshot, because the next leader would begin it again. But a
 leader that cannot read its snapshot hands over, so that another replica sends it.
@@ -53,8 +53,8 @@ class LeaderBalancer:
     ) -> None:
         """Hand groups over to better leaders. Called every `BALANCE_TICKS`.
 
-        :param busy: the groups that stay, unless the disk here is slow.
-        :param is_very_slow: whether the disk here is so slow that a copy is no reason to stay.
+        :param busy: the groups that stay, unless this node is slow.
+        :param is_very_slow: whether this node is so slow that a copy is no reason to stay.
         """
         self._rounds += 1
         self.distant.clear()
@@ -111,5 +111,5 @@ def _cause(replica: Replica, facts: Facts) -> Cause | None:
     if replica.followers.is_unreadable:
         return "unreadable"
     if facts.leader in facts.slow:
-        return "slow"
+        return "starved" if facts.is_starved else "slow"
     return None if facts.candidates[0] == facts.leader else "owner"

@@ -72,6 +72,7 @@ class Gossip(amp.Command):
     * ``lagging`` (optional): the replicas that do not keep up with the shared log, which the sender
       leads.
     * ``spread_bytes`` (optional): above so much data, the sender's ``auto`` gives up a shared log.
+    * ``cpu_share`` and ``wants_probes`` (optional): see `kvtwist.core.controller.starvation`.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -87,6 +88,8 @@ class Gossip(amp.Command):
         (b"sealed", Numbers(optional=True)),
         (b"lagging", Numbers(optional=True)),
         (b"spread_bytes", Natural(optional=True)),
+        (b"cpu_share", Natural(optional=True)),
+        (b"wants_probes", amp.Boolean(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

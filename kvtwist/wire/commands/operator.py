@@ -110,6 +110,7 @@ class Status(amp.Command):
     * ``trouble``: a text that explains the condition.
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
+    * ``starved_share``: the thousandths of a core that it gets, if that is why it ``is_slow``.
     * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
     * ``disk_unknown``: why it cannot check its files or its free space.
@@ -162,6 +163,7 @@ class Status(amp.Command):
         (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
         (b"disk_unknown", amp.Unicode(optional=True)),
         (b"is_overloaded", amp.Boolean(optional=True)),
+        (b"starved_share", Natural(optional=True)),
         (b"expiring_certificates", amp.AmpList(_EXPIRING, optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS

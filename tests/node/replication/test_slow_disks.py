@@ -64,7 +64,7 @@ class JudgeTests(SynchronousTestCase):
         self.assertEqual({each: commit_sync_ms(each, alive_ms) for each in wanted}, wanted)
 
 
-class ClusterTests(DurableCase):
+class LeadershipCase(DurableCase):
     size = 3
 
     def setUp(self):
@@ -96,6 +96,8 @@ class ClusterTests(DurableCase):
         self.result(Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses)))
         return status_object(survey)
 
+
+class ClusterTests(LeadershipCase):
     def test_a_preferred_member_with_a_slow_disk(self):
         self.cluster.run(2.0)
         self.result(self.client.change_map("set", "leaders", "node:node-2"))

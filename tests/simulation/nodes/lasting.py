@@ -20,6 +20,7 @@ from tests.simulation.nodes.history import History
 from tests.simulation.nodes.keys import one_in_each
 from tests.simulation.nodes.supervised import SupervisedMachine, swap_ips
 from tests.simulation.nodes.world import World
+from tests.simulation.throttle import Throttle
 
 IP = "10.0.8.1"
 SERVED_AFTER_SECONDS = 8.0
@@ -52,6 +53,7 @@ class LastingFaults:
         self._members = members
         self._can_spare = can_spare
         self._note = note
+        self._throttle = Throttle()
         shuffled = random.sample(members, len(members))
         shuffled.sort(key=lambda each: not partitions_of(each.node).leads(0))  # it matters most
         self._sick, *self._healthy = shuffled
@@ -66,6 +68,7 @@ class LastingFaults:
         self._world.cuts = self._world.walls = frozenset()
         self._world.calm()
         self._sick.disk.slow_seconds = 0.0
+        self._throttle.end()
 
     def _swap(self) -> None:
         """Two members restart at each other's addresses."""
@@ -78,6 +81,9 @@ class LastingFaults:
 
     def _slow_disk(self) -> None:
         self._sick.disk.slow_seconds = self._random.choice((0.4, 0.7, 5.0))
+
+    def _starved(self) -> None:
+        self._throttle = Throttle(self._sick.host)
 
     def _far(self) -> None:
         self._world.far[self._sick.ip] = 0.075

@@ -48,7 +48,8 @@ FAULTS = (
 CHANGES = ("join", "decommission", "recommission", "replace", "remove", "absence", "unheard")
 """The changes of the members that `tests.simulation.nodes.operator.Operator` can make."""
 LASTING = ("swap", "slow_disk", "far", "cut_link", "one_door", "slow_lookups")
-"""What `tests.simulation.nodes.lasting.LastingFaults` can cause, in this order."""
+"""What `tests.simulation.nodes.lasting.LastingFaults` can cause, in this order. With an odd
+seed, the sick member is also "starved" of CPU time."""
 SECOND_CLUSTERS = ("clone", "lone_host")
 """Faults that run another cluster. Each happens once in a fifth of all runs."""
 FREQUENT = ("replica_stop", "aimed_crash")
@@ -228,6 +229,8 @@ def _draw(seed: int) -> Plan:
         prefers_leaders=random.random() < 0.3,
         catch_up_bytes=random.choice((1000, 256 << 20)),
     )
+    if plan.lasting and seed % 2:
+        plan = replace(plan, lasting=(*plan.lasting, "starved"))
     if plan.replicas == 1:
         partitions = random.choice((plan.partitions, 8))  # the fault needs two groups on a disk
         return replace(plan, partitions=partitions, once=("busy_disks_fill",))

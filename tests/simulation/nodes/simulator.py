@@ -61,6 +61,7 @@ MINIMUM_PER_RUN = {
     "fault: new_ips": 0.03,
     "fault: lasting: swap": 0.03,
     "fault: lasting: slow_disk": 0.03,
+    "fault: lasting: starved": 0.03,
     "fault: lasting: far": 0.03,
     "fault: lasting: cut_link": 0.03,
     "fault: lasting: one_door": 0.03,
@@ -97,6 +98,7 @@ MINIMUM_PER_RUN = {
 }
 
 HUNTED = (
+    "abandoned_writes_forgotten",
     "appends_acknowledged_before_sync",
     "applied_index_in_another_batch",
     "cached_range_keeps_removed_keys",

@@ -1,0 +1,54 @@
+"""Measures how much CPU time this node gets, for `kvtwist.core.controller.starvation`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+
+from twisted.internet.interfaces import IReactorCore, IReactorTime
+
+from kvtwist.core.controller.starvation import CpuJudge, CpuReport
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.ticks import TICK_SECONDS
+from kvtwist.wire.clock import Ticker
+
+
+class CpuShare:
+    """Runs the probes of one node.
+
+    A probe only keeps the reactor from sleeping, so requests go on. A simulated reactor needs none:
+    its ``cpu_seconds`` count all the time that it could have used.
+
+    :ivar report: for the other members.
+    """
+
+    def __init__(
+        self, reactor: IReactorTime, seconds: Callable[[], float], events: NodeEvents
+    ) -> None:
+        self._is_real = IReactorCore.providedBy(reactor)
+        self._cpu_seconds: Callable[[], float] = (
+            time.process_time if self._is_real else getattr(reactor, "cpu_seconds", seconds)
+        )
+        self._seconds = seconds
+        self._events = events
+        self._judge = CpuJudge(TICK_SECONDS)
+        self._busy_loop = Ticker(reactor, 0, lambda: None)
+        self.report = CpuReport()
+        self.is_starved = False
+
+    def tick(self, others: Collection[CpuReport]) -> bool:
+        """Return whether `report` or `is_starved` has changed."""
+        judge, before = self._judge, (self.report, self.is_starved)
+        judge.tick(self._seconds(), self._cpu_seconds(), others)
+        if judge.is_probing and self._is_real:
+            self._busy_loop.start()
+        else:
+            self._busy_loop.stop()
+        self.report = judge.report
+        if judge.is_starved != self.is_starved:
+            self.is_starved = judge.is_starved
+            self._events.add("cpu_share", is_starved=self.is_starved, share=self.report.share)
+        return (self.report, self.is_starved) != before
+
+    def stop(self) -> None:
+        self._busy_loop.stop()
