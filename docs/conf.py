@@ -12,7 +12,8 @@ html_show_copyright = False
 html_static_path = ["site.css"]
 html_css_files = ["site.css"]
 
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinx_copybutton"]
+copybutton_exclude = ".gp, .go"  # the prompts and the output of a console
 myst_heading_anchors = 3
 smartquotes = False  # it would turn --peers into a dash and "peers"
 

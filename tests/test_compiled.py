@@ -75,7 +75,6 @@ class GeneratorTests(SynchronousTestCase):
         found = [
             f"{name}:{line}"
             for name in sorted(listed())
-            if not name.startswith(("kvtwist.kv.sending.", "kvtwist.node.replication.host"))
             for line in eager_generators(inspect.getsource(import_module(name)))
         ]
         self.assertEqual(found, [], "use `yield` or `map` to be lazy, and otherwise write a list")

@@ -257,5 +257,8 @@ class ManualTests(SynchronousTestCase):
     def test_deployment(self) -> None:
         self.assert_replaces("operations/systemd.md")
 
+    def test_worker(self) -> None:
+        self.assert_replaces("guides/workers.md")
+
     def test_upgrade(self) -> None:
         self.assert_replaces("operations/upgrades.md")

@@ -38,7 +38,7 @@ class VersionTests(SynchronousTestCase):
             (CHECKOUT / "docs/operations/upgrades.md").read_text().partition("\n## Formats\n")[2]
         )
         rows = dict(re.findall(r"(?m)^\| (\d[\d.]+) \| (.*?) \|", formats))
-        self.assertEqual(rows, {**RELEASES, __version__: "not released yet"})
+        self.assertEqual(rows, {**RELEASES, __version__: "the version of this manual"})
 
     def test_the_last_release_has_programs(self):
         self.assertIn([*RELEASES.values()][-1], {name.split("/")[0] for name in programs()})

@@ -57,8 +57,8 @@ class Outages:
         """Whether *request* would wait for a partition, and so hardly load its node."""
         if request.window is not None and request.window.is_outage:
             return True
-        keys = request.all_keys or [request.key]
-        return self.lacks_quorum(self._leaders.locate(key).number for key in keys)
+        keys, lost = request.all_keys or [request.key], self.lost_members()
+        return bool(lost) and bool(self._without_quorum(self._numbers(keys), lost))
 
     def lost_members(self) -> set[str]:
         """Return the names of the members that have no connection, or are silent."""

@@ -166,7 +166,7 @@ class ScanPages:
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
-            asking = (self._ask_old(read, route, each, max(0.0, seconds)) for each in some)
+            asking = [self._ask_old(read, route, each, max(0.0, seconds)) for each in some]
             pages += await all_of(map(Deferred.fromCoroutine, asking))
         return pages
 

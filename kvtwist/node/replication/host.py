@@ -362,7 +362,7 @@ class ReplicaHost:
         self, topology: Topology, reported: Mapping[str, DiskSpeed], tick: int
     ) -> None:
         """:param reported: by the other members."""
-        names = (each.name for each in topology.members)
+        names = [each.name for each in topology.members]
         alive = {name: reported.get(name) for name in names if self._liveness.is_alive(name)}
         speeds, before = self.disk_speeds, self.disk_speeds.commit_sync_ms
         speeds.look(self._seconds(), tick, alive, self.groups)
@@ -495,7 +495,7 @@ class ReplicaHost:
         """The disk has this map, and the data of the replicas *added*."""
         self._use(topology)
         self._recovery.follow(topology, added)
-        self._room.keep_only(member.name for member in topology.members)
+        self._room.keep_only([member.name for member in topology.members])
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
 
     def _make_replica(self, id: int, on_change: Callable[[Replica], None]) -> Replica:
