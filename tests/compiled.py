@@ -65,6 +65,10 @@ SINGLE = (
             "MemoryTests.test_bulk_writers",
         )
     ]
+    + [
+        f"tests.client.test_abandoned_writes.{name}Tests"
+        for name in ("Gateway", "SharedLog", "DeadCoordinator")
+    ]
     + ["tests.client.routing.test_table.TableTests.test_frozen"]
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
 )

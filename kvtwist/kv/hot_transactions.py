@@ -110,11 +110,14 @@ class _Call(Call):
     def end(self, result: object) -> None:
         if self._request is not None:
             self._request.cancel()
+        elif isinstance(result, Failure) and isinstance(batch := self.batch, _Batch):
+            batch.group.running_commits.add(batch.request, [each.key for each in self.operations])
         super().end(result)
 
 
 class _Batch(Batch[_Call]):
     group: HotTransactions
+    request: Deferred[Any] | None = None
     is_single_attempt = False
 
     def can_stall(self) -> bool:
@@ -139,7 +142,8 @@ class HotTransactions(GroupCommit[_Call]):
         self._maps, self._fetch_map = runner.leaders.maps, runner.topology
         self._pending: dict[bytes, int] = {}  # the number of calls with each key
         self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
-        self._outages = runner.outages
+        self._outages, self._abandoned = runner.outages, runner.abandoned
+        self.running_commits = runner.running_commits
 
     def commit(
         self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
@@ -153,6 +157,8 @@ class HotTransactions(GroupCommit[_Call]):
         for key in keys:
             pending[key] = pending.get(key, 0) + 1
         may_share = len(hot) > 1 and seconds >= TIMEOUT_SECONDS_MIN and self._takes_locks(hot)
+        if may_share and self._abandoned.by_partition:  # rule 5: their aborts may need others
+            may_share = self._abandoned.partitions_of(keys - hot) <= self._partitions_of(hot)
         if may_share and not any(map(_needs_version, operations)):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)
@@ -249,6 +255,7 @@ class HotTransactions(GroupCommit[_Call]):
 
         def commit(deadline: float) -> Deferred[Any]:
             sending = sender.send(home, operations, deadline, batch.is_single_attempt)
+            batch.request = sending
             if sender.is_split:  # one after the other, many parts would run out of time
                 self.release(batch)
             return sending

@@ -3,12 +3,13 @@
 from itertools import count, product
 from random import Random
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, gatherResults
 from twisted.internet.error import ConnectionLost
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Delete, Increment, Put
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.kv.sending import abandoned_writes
 from kvtwist.testing import SimulatedCluster
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase
@@ -25,7 +26,6 @@ EARLIER = {
     "put_many": lambda kv, key: kv.put_many({key: "1", f"{{{key}}}2": "1"}),
     "delete_many": lambda kv, key: kv.delete_many([key]),
     "transaction": lambda kv, key: kv.transaction(*(Put(each, "1") for each in (*"abc", key))),
-    "hot transaction": lambda kv, key: kv.transaction(Increment("n"), Increment(key)),
 }
 LATER = {
     "put": (lambda kv, key: kv.put(key, "7"), b"7"),
@@ -77,10 +77,6 @@ class Scenarios:
             [1] * data.count(name) * (end.host is self.host)
         )
         return sent
-
-    def test_the_relay_delivers_a_write_that_none_follows(self):
-        self.deliver(self.abandon(lambda: self.kv.put("a", "late")))
-        self.assertEqual(self.value("a"), b"late")
 
     def test_each_kind_of_write(self):
         undone = []
@@ -173,6 +169,15 @@ class GatewayTests(Scenarios, SynchronousTestCase):
         gateways = Gateways(2)
         self.begin(gateways.network, gateways.client(1, 2))
 
+    def test_one_timeout_causes_no_series_of_them(self):
+        self.network.delay_seconds = lambda *_: 0.15
+        self.cancel(self.kv.put("a", ""))
+        self.assertRaises(Unavailable, self.result, self.kv.with_timeout(0.4).put("a", ""))
+        self.result(self.kv.with_timeout(0.4).put("a", ""))
+        self.cancel(self.kv.put("a", ""))
+        self.network.run(0.5)
+        self.result(self.kv.put("a", "").addTimeout(0.4, self.host))
+
 
 class SharedLogTests(Scenarios, DurableCase):
     size, partitions, groups = 3, 2, "one"
@@ -184,6 +189,37 @@ class SharedLogTests(Scenarios, DurableCase):
 
 class OwnLogsTests(SharedLogTests):
     groups = "each"
+
+    def test_the_relay_delivers_a_write_that_none_follows(self):
+        self.deliver(self.abandon(lambda: self.kv.put("a", "late")))
+        self.assertEqual(self.value("a"), b"late")
+
+    def test_a_cancelled_call_of_a_shared_commit(self):
+        counters = [*map(Increment, "abcdef")]
+        for others, (name, (write, expected)) in product((0, 2), LATER.items()):
+            keys = [f"{name} {others} {at}" for at in range(1 + others)]
+            self.open_sessions()
+            self.kv.transaction(*counters)
+            self.network.run(1e-5)
+            relay = StalledRelay(self.host)
+            call, *rest = (self.kv.transaction(*counters, Put(key, "old")) for key in keys)
+            self.network.run(0.1)
+            relay.bypass()
+            self.cancel(call)
+            self.result(write(self.kv, keys[0]))
+            self.deliver(relay)
+            self.result(gatherResults(rest))
+            self.assertEqual(self.value(keys[0]), expected)
+
+    def test_a_cancelled_update_of_a_missing_key(self):
+        relays = []
+        call = self.kv.update("new", lambda _: relays.append(StalledRelay(self.host)) or "old")
+        self.network.run(0.1)
+        relays[0].bypass()
+        call.addErrback(lambda _: self.kv.delete("new")).cancel()
+        self.result(call)
+        self.deliver(relays[0])
+        self.assertIsNone(self.value("new"))
 
     def test_a_mark_needs_no_abort(self):
         self.cancel(self.hold_one(lambda: self.kv.put("a", "old"))[1])
@@ -244,6 +280,13 @@ class DeadCoordinatorTests(DurableCase):
         self.cluster.run(3)
         self.assertEqual(self.get(self.key), b"new")
 
+    def test_its_key_fails_no_other_call_of_a_shared_commit(self):
+        counters = [Increment(f"n{{{self.cluster.key_of(each)}}}") for each in (2, 3)]
+        keys = [f"{{{self.key}}}1", self.key, f"{{{self.key}}}2"]
+        first, blocked, last = (self.client.transaction(*counters, Put(key, "")) for key in keys)
+        self.result(gatherResults([first, last]))
+        self.assertRaises(Unavailable, self.result, blocked)
+
     def test_cancelling_and_closing_end_the_wait(self):
         writes = (
             lambda: self.client.put(self.key, ""),
@@ -276,6 +319,17 @@ class LimitTests(DurableCase):
             call.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
             sizes.append(len(self.client._kv.runner.abandoned._by_key))
         self.assertTrue(2000 < max(sizes) < 2400, sizes)
+
+    def test_a_write_that_waits_for_a_seq_moves_to_the_next_session(self):
+        self.put("a", "")
+        self.cluster.run(0.1)
+        self.patch(abandoned_writes, "ABANDONED_MAX", 1)
+        call, session = self.client.put("a", ""), self.client._kv.runner.sessions.by_partition[0]
+        session.session.reserve_seqs(1023)
+        waiting = self.client.put("b", "")
+        call.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+        self.assertIsNone(session.session)
+        self.result(waiting)
 
 
 class CutTests(SynchronousTestCase):

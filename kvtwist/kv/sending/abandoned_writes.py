@@ -14,7 +14,7 @@ forget those writes. An abort takes no new seq, so a copy of the process may sen
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -31,10 +31,12 @@ from kvtwist.kv.sending.sessions import ClientSession, WriteAttempts
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 
-ABORTS_MAX: Final = 64
+RUNNING_ABORTS_MAX: Final = 64
 """So many writes of one session are aborted at once."""
 ABANDONED_MAX: Final = 2048
 """A session with so many is replaced. That needs a commit, so an outage cannot add ever more."""
+GATEWAY_ABORT_SECONDS: Final = 5.0
+"""Each write through a gateway needs its abort. That begins at once, and is tried for so long."""
 
 Changes: TypeAlias = dict[bytes, int | None]
 """The keys that a write changes, each with its ``ttl_ms`` if the write only touches it."""
@@ -59,7 +61,7 @@ class _Write(NamedTuple):
     is_large: bool
 
 
-class _OfSession:
+class _SessionWrites:
     """The abandoned writes of one session, and their running aborts, both by seq.
 
     :ivar deadline: the client tries to abort them until then.
@@ -73,11 +75,11 @@ class _OfSession:
         self.deadline = 0.0
 
 
-class _OfKey:
+class _KeyWrites:
     """The abandoned writes of one key as in `Changes`, and the waits for them with deadlines."""
 
     def __init__(self) -> None:
-        self.writes: dict[tuple[_OfSession, int], int | None] = {}
+        self.writes: dict[tuple[_SessionWrites, int], int | None] = {}
         self.waits: dict[Deferred[None], float] = {}
 
 
@@ -92,8 +94,8 @@ class AbandonedWrites:
         self._reactor = reactor
         self._runner = runner
         self._seconds = seconds
-        self._by_key: dict[bytes, _OfKey] = {}
-        self.by_partition: dict[int, dict[ClientSession, _OfSession]] = {}
+        self._by_key: dict[bytes, _KeyWrites] = {}
+        self.by_partition: dict[int, dict[ClientSession, _SessionWrites]] = {}
         self.are_marks_stored = False
 
     @property
@@ -101,26 +103,30 @@ class AbandonedWrites:
         """Whether a write waits for an abort."""
         return any(each.waits for each in self._by_key.values())
 
-    def add(self, session: ClientSession, seq: int, command: Any, arguments: Values) -> None:
-        """Note that the client has abandoned a write."""
+    def add(self, session: ClientSession, seq: int, command: Any, arguments: Values) -> bool:
+        """Note that the client has abandoned a write. Returns whether to replace its session."""
         if not (changes := changes_of(command, arguments)):
-            return
+            return False
         sessions = self.by_partition.setdefault(session.partition, {})
-        own = sessions.setdefault(session, _OfSession(session))
+        group = sessions.setdefault(session, _SessionWrites(session))
         parts = max(len(arguments.get(name, ())) for name in ("conditions", "operations"))
-        own.writes[seq] = _Write(tuple(changes), parts > OPERATIONS_MAX)
-        own.highest_seq = max(own.highest_seq, seq)
+        group.writes[seq] = _Write(tuple(changes), parts > OPERATIONS_MAX)
+        group.highest_seq = max(group.highest_seq, seq)
         if self.are_marks_stored:
-            session.on_mark_stored = partial(self._forget_below, own)
-        if len(own.writes) >= ABANDONED_MAX:
-            session.is_expired = True
-        deadline = 0.0
+            session.on_mark_stored = partial(self._forget_below, group)
+        deadline = 0.0 if self.are_marks_stored else self._seconds() + GATEWAY_ABORT_SECONDS
         for key, ttl_ms in changes.items():
-            entry = self._by_key.setdefault(key, _OfKey())
-            entry.writes[own, seq] = ttl_ms
+            entry = self._by_key.setdefault(key, _KeyWrites())
+            entry.writes[group, seq] = ttl_ms
             deadline = max([deadline, *entry.waits.values()])
         if deadline:
-            self._abort_until(own, deadline)
+            self._abort_until(group, deadline)
+        return len(group.writes) >= ABANDONED_MAX
+
+    def partitions_of(self, keys: Collection[bytes]) -> set[int]:
+        """Return the partitions that must abort the abandoned writes of *keys*."""
+        entries = [self._by_key[key] for key in keys if key in self._by_key]
+        return {group.session.partition for entry in entries for group, _ in entry.writes}
 
     def blocked_key(self, changes: Changes, attempts: WriteAttempts | None) -> bytes | None:
         """Return a key for which a write must `wait` before its next attempt, if there is one."""
@@ -129,10 +135,10 @@ class AbandonedWrites:
         for key, ttl_ms in changes.items():
             if (entry := self._by_key.get(key)) is None:
                 continue
-            for (own, seq), earlier_ttl_ms in reversed(entry.writes.items()):
+            for (group, seq), earlier_ttl_ms in reversed(entry.writes.items()):
                 if ttl_ms is not None and ttl_ms == earlier_ttl_ms:
                     continue
-                if entry.waits or not self._is_refused_after(attempts, own.session, seq):
+                if entry.waits or not self._is_refused_after(attempts, group.session, seq):
                     return key
         return None
 
@@ -141,13 +147,13 @@ class AbandonedWrites:
     ) -> bool:
         return self.are_marks_stored and attempts is not None and attempts.passes(session, seq)
 
-    def abort_beside(self, partition: int, attempts: WriteAttempts | None, deadline: float) -> None:
+    def start_aborts(self, partition: int, attempts: WriteAttempts | None, deadline: float) -> None:
         """Start the aborts that a write to *partition* does not make needless."""
-        for session, own in [*self.by_partition.get(partition, {}).items()]:
-            if own.aborts or own.highest_seq >= session.mark:
+        for session, group in [*self.by_partition.get(partition, {}).items()]:
+            if group.aborts or group.highest_seq >= session.mark:
                 continue
-            if not self._is_refused_after(attempts, session, own.highest_seq):
-                self._abort_until(own, deadline)
+            if not self._is_refused_after(attempts, session, group.highest_seq):
+                self._abort_until(group, deadline)
 
     def wait(self, key: bytes, deadline: float) -> Deferred[None]:
         """Abort the abandoned writes of a `blocked_key`. Waits for one key end in their order.
@@ -160,77 +166,87 @@ class AbandonedWrites:
         left_seconds = max(0.0, deadline - self._seconds())
         timer = self._reactor.callLater(left_seconds, self._time_out, entry, waiting)
         waiting.addBoth(_stop_timer, timer)
-        for own in dict.fromkeys([own for own, _ in entry.writes]):
-            self._abort_until(own, deadline)
+        for group in dict.fromkeys([group for group, _ in entry.writes]):
+            self._abort_until(group, deadline)
         return waiting
 
-    def _cancelled(self, entry: _OfKey, waiting: Deferred[None]) -> None:
+    def _cancelled(self, entry: _KeyWrites, waiting: Deferred[None]) -> None:
         del entry.waits[waiting]
 
-    def _time_out(self, entry: _OfKey, waiting: Deferred[None]) -> None:
+    def _time_out(self, entry: _KeyWrites, waiting: Deferred[None]) -> None:
         del entry.waits[waiting]
-        errors = (each.last_error for own, _ in entry.writes for each in own.aborts.values())
+        errors = (each.last_error for group, _ in entry.writes for each in group.aborts.values())
         waiting.errback(_not_sent(next(filter(None, errors), None)))
 
-    def _abort_until(self, own: _OfSession, deadline: float) -> None:
-        own.deadline = max(own.deadline, deadline)
-        while len(own.aborts) < ABORTS_MAX and self._seconds() < own.deadline:
-            if (seq := self._next_seq(own)) is None:
+    def _abort_until(self, group: _SessionWrites, deadline: float) -> None:
+        group.deadline = max(group.deadline, deadline)
+        while len(group.aborts) < RUNNING_ABORTS_MAX and self._seconds() < group.deadline:
+            if (seq := self._next_seq(group)) is None:
                 return
-            abort = own.aborts[seq] = self._abort_of(own, seq)
-            abort.addBoth(self._abort_ended, own, seq)
+            abort = group.aborts[seq] = self._abort_of(group, seq)
+            abort.addBoth(self._abort_ended, group, seq)
             self._runner.start(abort)
 
-    def _next_seq(self, own: _OfSession) -> int | None:
+    def _next_seq(self, group: _SessionWrites) -> int | None:
         """Choose a write to abort. A stored mark ends all that are below it, so one is enough."""
-        mark = own.session.mark if self.are_marks_stored else 0
-        seq = max(own.writes.keys() - own.aborts.keys(), default=None)
-        if seq is not None and any(seq < each < mark for each in own.aborts):
+        mark = group.session.mark if self.are_marks_stored else 0
+        seq = max(group.writes.keys() - group.aborts.keys(), default=None)
+        if seq is not None and any(seq < each < mark for each in group.aborts):
             return None
         return seq
 
-    def _abort_of(self, own: _OfSession, seq: int) -> Abort:
-        session = own.session
+    def _abort_of(self, group: _SessionWrites, seq: int) -> Abort:
+        session = group.session
         command: Any = commands.Batch
         # The session's key has passed the checks of rights and sizes. The write's may not have.
         arguments: Values = {"key": session.key, "conditions": (), "operations": ()}
         if not (self.are_marks_stored and seq < session.mark):  # conditions wait for locked keys
             arguments["conditions"] = false_conditions(session.key)
-            command = commands.Transaction if own.writes[seq].is_large else command
-        seconds = own.deadline - self._seconds()
+            command = commands.Transaction if group.writes[seq].is_large else command
+        seconds = group.deadline - self._seconds()
         attempts = WriteAttempts(self._runner.sessions, session.copy_for(seq), seq)
         attempts.is_unknown = True  # like any retry, it must stay in its session
-        return Abort(self._runner, command, arguments, own.deadline, seconds, attempts)
+        return Abort(self._runner, command, arguments, group.deadline, seconds, attempts)
 
-    def _abort_ended(self, result: object, own: _OfSession, seq: int) -> None:
-        abort, error = own.aborts.pop(seq), None
+    def _abort_ended(self, result: object, group: _SessionWrites, seq: int) -> None:
+        abort, error = group.aborts.pop(seq), None
         if isinstance(result, Failure):
             log_if_bug(result)
             error = getattr(result.value, "__cause__", None) or abort.last_error or result.value
         if error is None:
-            self._forget(own, own.writes.keys() & {seq})
+            if seq in group.writes and not (abort.attempts or self.are_marks_stored):
+                self._fail_late_waits(group.writes[seq], 2 * self._seconds() - abort.sent_at)
+            self._forget(group, group.writes.keys() & {seq})
         elif isinstance(error, SessionRefused) and error.reason == "unknown":
-            self._forget(own, [*own.writes])
+            self._forget(group, [*group.writes])
         elif isinstance(error, SessionRefused) and error.reason == "below_mark":
-            self._forget_below(own, seq + 1)
-        elif not abort.end_seconds <= self._seconds() < own.deadline:
-            own.deadline = 0.0
-            keys = [key for write in own.writes.values() for key in write.keys]
+            self._forget_below(group, seq + 1)
+        elif not abort.end_seconds <= self._seconds() < group.deadline:
+            group.deadline = 0.0
+            keys = [key for write in group.writes.values() for key in write.keys]
             _end_waits([self._by_key[key] for key in keys], error)
-        self._abort_until(own, own.deadline)
+        self._abort_until(group, group.deadline)
 
-    def _forget_below(self, own: _OfSession, mark: int) -> None:
-        self._forget(own, [seq for seq in own.writes if seq < mark])
+    def _fail_late_waits(self, write: _Write, deadline_min: float) -> None:
+        """Send no write that has less time than the abort took: it would be abandoned in turn."""
+        for entry in [self._by_key[key] for key in write.keys]:
+            for waiting in [*entry.waits]:
+                if entry.waits.get(waiting, deadline_min) < deadline_min:
+                    del entry.waits[waiting]
+                    waiting.errback(NotSent("the abort of an earlier write has used up its time"))
 
-    def _forget(self, own: _OfSession, seqs: Iterable[int]) -> None:
+    def _forget_below(self, group: _SessionWrites, mark: int) -> None:
+        self._forget(group, [seq for seq in group.writes if seq < mark])
+
+    def _forget(self, group: _SessionWrites, seqs: Iterable[int]) -> None:
         """Drop writes that can no longer be applied, and let the writes go that have waited."""
-        freed, session = [], own.session
+        freed, session = [], group.session
         for seq in seqs:
-            for key in own.writes.pop(seq).keys:
-                del self._by_key[key].writes[own, seq]
+            for key in group.writes.pop(seq).keys:
+                del self._by_key[key].writes[group, seq]
                 if not self._by_key[key].writes:
                     freed.append(self._by_key.pop(key))
-            if not own.writes:
+            if not group.writes:
                 session.on_mark_stored = None
                 del self.by_partition[session.partition][session]
                 if not self.by_partition[session.partition]:
@@ -238,7 +254,7 @@ class AbandonedWrites:
         _end_waits(freed, None)
 
 
-def _end_waits(entries: Iterable[_OfKey], error: BaseException | None) -> None:
+def _end_waits(entries: Iterable[_KeyWrites], error: BaseException | None) -> None:
     for waits, waiting in [(entry.waits, each) for entry in entries for each in entry.waits]:
         if waits.pop(waiting, None) is None:  # a callback of another one has cancelled it
             continue

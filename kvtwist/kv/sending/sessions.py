@@ -227,6 +227,7 @@ class ClientSessions:
         It can add the session's ``scope`` to the answer.
     :param seconds: the clock for deadlines.
     :param on_abandoned: called with the session, seq, command and arguments of such a write.
+        It returns whether to replace the session.
 
     :ivar by_partition: an entry for each partition; empty while the client does not know the
         cluster.
@@ -237,7 +238,7 @@ class ClientSessions:
         reactor: Any,
         open_session: Callable[[bytes, float], Deferred[Values]],
         seconds: Callable[[], float],
-        on_abandoned: Callable[[ClientSession, int, Any, Values], None] | None = None,
+        on_abandoned: Callable[[ClientSession, int, Any, Values], bool] | None = None,
     ) -> None:
         self.on_abandoned = on_abandoned
         self._reactor = reactor
@@ -458,8 +459,9 @@ class WriteAttempts:
         session, self._session = self._session, None
         arguments, self._arguments = self._arguments, None
         if session is not None:
-            if arguments is not None and self._sessions.on_abandoned is not None:
-                self._sessions.on_abandoned(session, self._seq, self._command, arguments)
+            report = self._sessions.on_abandoned
+            if arguments and report and report(session, self._seq, self._command, arguments):
+                self._sessions.forget(session)
             session.end(self._seq)
 
     def _end_attempt(self, error: KvtwistError) -> None:

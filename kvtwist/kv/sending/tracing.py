@@ -78,6 +78,11 @@ class Trace:
         if (log := self._leaders.links.log).wants_debug:
             log.debug(self._description(), f"has failed attempt {attempts}: {error.args[0]}")
 
+    @property
+    def request(self) -> Request | None:
+        """The current one, if it has any."""
+        return self._request
+
     def follow(self, request: Request | None) -> None:
         """Make *request* the current one, and note the attempts of the one before it."""
         ended, self._request = self._request, None

@@ -78,7 +78,9 @@ class _Call(Call):
         await self.update.commit({}, (), False, self.deadline)  # only checks its lock, if any
 
     def end(self, result: object) -> None:
-        trace = self.update.trace
+        trace, batch = self.update.trace, self.batch
+        if isinstance(result, Failure) and isinstance(batch, _Batch) and self in batch.calls:
+            self.update.view.runner.running_commits.add(batch.commit_request(), self.all_keys)
         if self.sender is not None and self.sender is not trace:
             trace.share(self.sender)
         if isinstance(result, Failure):
@@ -118,8 +120,16 @@ class _Batch(Batch[_Call]):
     """Calls the program's functions, which may be slow or be cancelled."""
 
     is_slow = False
+    committer: Trace | None = None  # of the call that sends the commit
+    _request: Deferred[Any] | None = None
     _asked: _Call | None = None
     _answer: Deferred[Changes | Failure | None] | None = None
+
+    def commit_request(self) -> Deferred[Any] | None:
+        """Return the request of the commit. Its trace forgets it when that call ends."""
+        if self.is_sent and self.committer is not None:
+            self._request = self.committer.request or self._request
+        return self._request
 
     def note_attempt(self, sender: Trace) -> None:
         """Note in each call that it is tried again, by the requests of *sender*."""
@@ -282,6 +292,7 @@ class UpdateBatches(GroupCommit[_Call]):
         last = max(batch.calls, key=_deadline)
         has_result = any(step.raised is None for step in steps)
         batch.is_sent, batch.deadline = bool(writes), last.deadline
+        batch.committer = last.update.trace
         self._committing |= written
         try:
             numbers = await last.update.commit(read, writes, has_result, last.deadline)
