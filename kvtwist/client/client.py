@@ -876,7 +876,4 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
     texts = [peers] if isinstance(peers, str) else checked_list("peers", peers)
     if not all(isinstance(each, str) for each in texts):
         raise TypeError(f'peers are strings such as "host:8001", not {peers!r}')
-    addresses = parse_addresses(peers if isinstance(peers, str) else texts)
-    if default is not None and {*addresses}.isdisjoint(default.addresses):
-        default.was_passed_over = True
-    return addresses
+    return parse_addresses(peers if isinstance(peers, str) else texts)

@@ -86,9 +86,6 @@ def has(*words: str) -> bool:
 
 def restart(variables: Mapping[str, str]) -> NoReturn:
     """Replace this process with a new run of its command line, which also gets *variables*."""
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(AttributeError, OSError, ValueError):
-            stream.flush()
     os.chdir(directory or ".")
     os.execve(COMMAND[0], COMMAND, {**_FIRST_ENVIRONMENT, **variables})
 

@@ -106,7 +106,10 @@ class ClusterTests(SynchronousTestCase):
 
     @with_two_clusters
     def test_the_worker_says_when_it_uses_the_default(self):
-        self.assertEqual(self.work(FALLBACK, "app:handle q"), ["default named"])
+        self.assertEqual(
+            self.work(FALLBACK, "app:handle q", dotenv="KVTWIST_PEERS=:9100"), ["default named"]
+        )
+        self.assertIn("does not load .env itself", self.output)
         self.assert_counts(imports=1, warnings=1)
         for options, warnings in (("", 1), ("--peers=:8001", 0)):
             ran = self.work("peers = None", f"app:handlers --pool=process {options}")
@@ -119,7 +122,7 @@ class ClusterTests(SynchronousTestCase):
             ran = self.work(source, dotenv="KVTWIST_SECRET=hunter2")
             self.assertEqual(ran, ["default default"], source)
             self.assert_counts(imports=2, warnings=1)
-            self.assertNotRegex(self.output, "Traceback|hunter2")
+            self.assertNotRegex(self.output, "Traceback|hunter2|<frozen")
 
     @with_two_clusters
     def test_the_second_start_is_fresh_and_children_need_none(self):
@@ -149,8 +152,6 @@ class ClusterTests(SynchronousTestCase):
             (fail + LOAD_DOTENV, "export KVTWIST_PEERS=:9100"),
             (PYDANTIC + fail, "kvtwist_peers=:9100"),
             ("peers = os.environ.setdefault('KVTWIST_PEERS', ':9100')" + fail, ""),
-            (f"{FALLBACK}; Client(peers){fail}", ""),
-            (FALLBACK + FAIL_ONCE.format("ConnectionRefusedError"), ""),
         ):
             self.assertEqual(self.work(source, dotenv=dotenv, code=2), [])
             self.assert_counts(imports=1, warnings=0)

@@ -94,7 +94,7 @@ class Application:
             if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
                 raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
             unnamed, text = self._unnamed, f"the import of {excerpt(module)} has failed"
-            if unnamed is not None and unnamed.may_cure(error):
+            if unnamed is not None and unnamed.needs_second_start(error):
                 self._invocation.printer.error(
                     f"starting again with the default {PEERS_VARIABLE}={self._invocation.peers}, "
                     f"in case {excerpt(module)} needs that variable"

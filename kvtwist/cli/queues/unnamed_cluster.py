@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -17,13 +18,12 @@ from kvtwist.client import fallback
 from kvtwist.client.client import PEERS_VARIABLE
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.text import printable
-from kvtwist.errors import Unavailable
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
 
 FIRST_ERROR_VARIABLE: Final = "_KVWORKER_FIRST_ERROR"
 """Marks the second start, in which ``KVTWIST_PEERS`` contains only the default."""
-ERROR_LETTERS_MAX: Final = 200
+ERROR_CHARACTERS_MAX: Final = 200
 
 
 class UnnamedCluster:
@@ -40,18 +40,15 @@ class UnnamedCluster:
         if not self.first_error:
             os.environ.pop(PEERS_VARIABLE, None)  # even an empty one hides a `.env` file
 
-    def may_cure(self, error: BaseException) -> bool:
+    def needs_second_start(self, error: BaseException) -> bool:
         """Return whether an import that has raised *error* should get a second start.
 
         If the failure has another cause, that start could succeed on the wrong cluster. So an error
-        that does not name the variable counts only without signs of an outage or of other settings.
+        that does not name the variable counts only if the file ``.env`` names no cluster.
         """
         if self.first_error or command_line.CHILD or os.environ.get(PEERS_VARIABLE):
             return False
-        if PEERS_VARIABLE in error_text(error).upper():
-            return True
-        is_outage = isinstance(error, ConnectionError | TimeoutError | Unavailable)
-        return not (is_outage or self._fallback.was_passed_over or _dotenv_names_peers())
+        return PEERS_VARIABLE in error_text(error).upper() or not _dotenv_names_peers()
 
     def start_again(self, error: BaseException) -> None:
         """Replace this process with one that has the default in its environment.
@@ -60,6 +57,9 @@ class UnnamedCluster:
         """
         self.first_error = summary(error)
         if os.name == "posix" and command_line.has("queue", "work"):
+            for stream in (sys.stdout, sys.stderr):
+                with suppress(AttributeError, OSError, ValueError):
+                    stream.flush()
             command_line.restart(
                 {PEERS_VARIABLE: self._peers, FIRST_ERROR_VARIABLE: self.first_error}
             )
@@ -78,6 +78,8 @@ class UnnamedCluster:
         """Yield who uses the default. Call this after `export`."""
         default, peers = f"default {PEERS_VARIABLE}={self._peers}", os.environ[PEERS_VARIABLE]
         advice = "set the variable, or pass --peers"
+        if _dotenv_names_peers():
+            advice += " (the worker does not load .env itself)"
         if peers != self._peers:
             if self._fallback.was_used or self.first_error:
                 yield (
@@ -101,7 +103,8 @@ class UnnamedCluster:
 
 def summary(error: BaseException) -> str:
     """Return the first line of *error*. In further ones, pydantic shows the other settings."""
-    return printable(error_text(error).splitlines()[0][:ERROR_LETTERS_MAX])
+    line = error_text(error).splitlines()[0].partition(" (at <frozen ")[0]
+    return printable(line[:ERROR_CHARACTERS_MAX])
 
 
 def _dotenv_names_peers() -> bool:

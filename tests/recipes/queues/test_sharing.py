@@ -1,6 +1,6 @@
 """Which values of context variables a job gets as copies, and which cause a warning."""
 
-from collections import deque
+from collections import defaultdict, deque
 from contextvars import Context, ContextVar
 from dataclasses import make_dataclass
 from datetime import UTC, date
@@ -10,7 +10,7 @@ from pathlib import Path
 from types import MappingProxyType, SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
-from werkzeug.local import LocalStack
+from werkzeug.local import LocalProxy, LocalStack
 
 from kvtwist.recipes.queues.working.sharing import SharingWarning, copy_values
 
@@ -37,6 +37,13 @@ class SharingTests(SynchronousTestCase):
         got, shared = for_a_job(a=original, b=original)
         got["a"].append(2)
         self.assertEqual(([*original], [*got["b"]], shared), ([1], [1, 2], []))
+
+    def test_a_shallow_copy_with_mutable_items_is_named(self):
+        self.assertEqual(for_a_job(a=defaultdict(list, b=[]), b=defaultdict(int, b=1))[1], ["a"])
+
+    def test_a_proxy_still_follows_its_target(self):
+        proxy = LocalProxy(list)
+        self.assertIs(for_a_job(a=proxy)[0]["a"], proxy)
 
     def test_harmless_values(self):
         plain = (None, ..., True, Decimal(1), "", Path(), UTC, date.min, HTTPStatus.OK, object())

@@ -7,10 +7,11 @@ import datetime
 import ipaddress
 import re
 import types
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from enum import Enum
+from itertools import islice
 from logging import Logger
 from numbers import Number
 from pathlib import PurePath
@@ -67,14 +68,22 @@ def copy_values(report: ReportShared) -> None:
     for value in (originals := copy_context()).values():
         if id(value) not in copies and (copy := getattr(type(value), "__copy__", None)):
             with suppress(Exception):  # some classes define the method to refuse copies
-                copies[id(value)] = copy(value)
+                if value.__class__ is type(value):  # a proxy would copy its present target
+                    copies[id(value)] = copy(value)
     for variable, value in originals.items():
         if id(value) in copies:
             variable.set(copies[id(value)])
-        elif _can_leak(variable.name, value):
+        if _has_mutable(_items(value)) if id(value) in copies else _can_leak(variable.name, value):
             shared.append(re.sub(r"<\d+>", "", variable.name))  # an address differs in each child
     if shared:
         report(shared)
+
+
+def _items(value: Any) -> Iterable[Any]:
+    """Return the items that a standard container shares with its copies."""
+    if type(value).__module__ != "collections":
+        return ()
+    return islice(value.values() if isinstance(value, Mapping) else value, INSPECTED_ITEMS_MAX)
 
 
 def _can_leak(name: str, value: Any) -> bool:

@@ -32,7 +32,7 @@ from kvtwist.recipes.queues.working.sharing import (
 IMPORT_WAIT_SECONDS: Final = 10.0
 """How long the import of a task waits for that of another module, which may hang."""
 
-_NOT_MISSED: Final = (ASGIREF, "client_init_debug", "import_string_should_wrap_middleware")
+_NEEDLESS_IN_JOBS: Final = (ASGIREF, "client_init_debug", "import_string_should_wrap_middleware")
 """The last two are flags that Sentry leaves behind when it has finished a setup."""
 _DJANGO_GETTERS: Final = {
     "Django's active language": ("django.utils.translation", "get_language"),
@@ -210,7 +210,9 @@ def _names_of_variables() -> Iterator[str]:
     """Yield what a job would miss of the current context if it got only that of ``decimal``."""
     for variable, value in copy_context().items():
         is_empty = value is None or (isinstance(value, list | dict) and not value)
-        if not (is_empty or isinstance(value, decimal.Context) or variable.name in _NOT_MISSED):
+        if not (
+            is_empty or isinstance(value, decimal.Context) or variable.name in _NEEDLESS_IN_JOBS
+        ):
             yield variable.name
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if not getattr(settings, "configured", False):
