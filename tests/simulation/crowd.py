@@ -9,6 +9,7 @@ The exit code is 1 if a check fails.
 
 import argparse
 import math
+import signal
 import sys
 from collections import Counter
 from itertools import count
@@ -24,7 +25,7 @@ from kvtwist.recipes.queues import enqueue
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import ip_of
 from tests.durable import DurableCluster, replicas_of
-from tests.simulation.campaign import be_silent
+from tests.simulation.campaign import be_silent, in_parallel
 from tests.simulation.cores import cores
 from tests.simulation.planting import instead, planted
 
@@ -258,12 +259,18 @@ def main(arguments):
         if not 0 < getattr(plan, name) < math.inf:
             parser.error(f"--{name} must be above 0")
     be_silent()
-    return max(map(report, draw(plan.seed) if is_drawn else [plan]))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
+    plans = draw(plan.seed) if is_drawn else [plan]
+    with in_parallel(run, plans, len(plans)) as results:
+        return max(map(report, plans, results))
 
 
-def report(plan):
-    print(plan, flush=True)
-    result = Crowd(plan).run()
+def run(plan):
+    return Crowd(plan).run()
+
+
+def report(plan, result):
+    print(plan)
     for name, value in result._asdict().items():
         print(f"{name.replace('_', ' '):28}{value:10.6g}")
     failed = result.failed_checks(plan)
