@@ -1,11 +1,11 @@
 """Real nodes that run for only a few milliseconds in every 100, as under a container's limit."""
 
+import contextlib
 import json
 import os
 import signal
 import threading
 import time
-from contextlib import contextmanager, suppress
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,7 +16,7 @@ from tests.processes.nodes import Processes
 SECONDS_MAX = 90
 
 
-@contextmanager
+@contextlib.contextmanager
 def throttled(nodes, run_seconds):
     done = threading.Event()
 
@@ -46,12 +46,15 @@ class StarvedNodeTests(SynchronousTestCase):
         self.cluster.options = ("--groups=one",)
         self.cluster.found()
         self.kv = self.enterContext(Client(self.cluster.peers, timeout_seconds=30))
-        self.write_until(lambda: self.kv.topology().is_shared)
-        self.owner = self.kv.topology().replicas[0][0]
-        self.write_until(self.owner_leads)
+        self.write_until(lambda: self.status()["is_shared"] and self.owner_leads())
+        self.owner = max(self.status()["nodes"], key=lambda each: each["leads"])["name"]
+
+    def status(self):
+        return json.loads(self.cluster.kvcli("status", "--json").stdout)
 
     def owner_leads(self):
-        return self.kv.topology().leaders[0] == self.owner
+        status = self.status()
+        return status["led_by_owner"] == status["partitions"]
 
     def write_until(self, condition):
         end = time.monotonic() + SECONDS_MAX
@@ -65,11 +68,10 @@ class StarvedNodeTests(SynchronousTestCase):
             self.assertNotIn("of a CPU core", node.output)
 
     def test_it_hands_over_and_leads_again(self):
-        node = self.cluster.nodes[int(self.owner.name[-1])]
+        node = self.cluster.nodes[int(self.owner[-1])]
         with throttled([node], 0.005):
             self.write_until(lambda: "of a CPU core" in node.output and not self.owner_leads())
-            summary = json.loads(self.cluster.kvcli("status", "--json").stdout)["summary"]
-            self.assertIn(f"{self.owner.name} is starved of CPU time", str(summary))
+            self.assertIn(f"{self.owner} is starved of CPU time", str(self.status()["summary"]))
         self.write_until(self.owner_leads)
 
     def test_all_have_the_same_limit(self):
@@ -84,7 +86,7 @@ class StarvedNodeTests(SynchronousTestCase):
 
         def read():
             while time.monotonic() < end:
-                with suppress(KvtwistError):
+                with contextlib.suppress(KvtwistError):
                     self.kv.get_many(keys)
 
         threads = [threading.Thread(target=read) for _ in range(16)]

@@ -183,7 +183,7 @@ class CommandTests(SynchronousTestCase):
                 "Gossip": [
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
                     "fixed_ms", "is_ready", "sealed", "lagging", "spread_bytes", "cpu_share",
-                    "wants_probes",
+                    "wants_shares", "is_starved",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],
@@ -295,7 +295,7 @@ class CommandTests(SynchronousTestCase):
                     "cluster_version?", "cluster_version_supported?", "cluster_version_max?",
                     "rolled_back?", "diverged?", "clones?", "in_doubt?", "sync_ms?", "is_slow?",
                     "free_bytes?", "free_bytes_min?", "syncs?", "not_ready?", "distant?",
-                    "disk_unknown?", "is_overloaded?", "starved_share?", "expiring_certificates?",
+                    "disk_unknown?", "is_overloaded?", "starved?", "expiring_certificates?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],

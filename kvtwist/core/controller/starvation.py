@@ -4,10 +4,10 @@ Late timers do not show that, because a busy leader has them too. Nor does the C
 members use, because followers need less, and may have the same limit. So all do the same work:
 
 1. A node is *delayed* if its timers are late although it uses little CPU time.
-2. While a member is delayed or starved, each one *probes* now and then: for one sample it takes all
+2. While a member is delayed or starved, each one *spins* now and then: for one sample it takes all
    CPU time that it can get, and then reports that share.
 3. A delayed node is starved if at least half of the others get `STARVED_FACTOR` times its share. It
-   stays so until a probe shows less than half of that factor.
+   stays so until a spin shows less than half of that factor.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ LATE_PART_MIN: Final = 0.2
 LATE_SAMPLES_MIN: Final = 2
 """A single pause of the process makes only one sample late."""
 STARVED_FACTOR: Final = 4
-PROBE_EVERY_SECONDS: Final = 10.0
+SPIN_EVERY_SECONDS: Final = 10.0
 CORE: Final = 1000
 """The share of a whole core. A node's reactor cannot use more."""
 
@@ -31,30 +31,32 @@ CORE: Final = 1000
 class CpuReport(NamedTuple):
     """What a member tells the others.
 
-    :ivar share: of a core in thousandths, by a recent probe; 0 if there was none.
-    :ivar wants_probes: whether it is delayed or starved.
+    :ivar share: of a core in thousandths, by a recent spin; 0 if there was none.
+    :ivar wants_shares: whether it is delayed or starved.
     """
 
     share: int = 0
-    wants_probes: bool = False
+    wants_shares: bool = False
+    is_starved: bool = False
 
 
 class CpuJudge:
     """Judges the CPU time of this node.
 
-    :ivar is_probing: whether the caller must keep the process busy.
+    :ivar is_spinning: whether the caller must keep the process busy.
     """
 
     def __init__(self, tick_seconds: float) -> None:
-        self.is_probing = self.is_starved = False
+        self.is_spinning = self.is_starved = False
         self._tick_seconds = tick_seconds
-        self._ticked_at = self._probed_at = -inf
+        self._ticked_at = self._spun_at = -inf
         self._began = self._cpu_seconds = self._late_seconds = 0.0  # of the running sample
         self._late_samples = self._share = 0
 
     @property
     def report(self) -> CpuReport:
-        return CpuReport(self._share, self.is_starved or self._late_samples >= LATE_SAMPLES_MIN)
+        is_delayed = self._late_samples >= LATE_SAMPLES_MIN
+        return CpuReport(self._share, is_delayed or self.is_starved, self.is_starved)
 
     def tick(self, now: float, cpu_seconds: float, others: Collection[CpuReport]) -> None:
         """Take in one tick.
@@ -71,14 +73,14 @@ class CpuJudge:
             self._end_sample(now, cpu_seconds)
         if not (others or self._share or self._late_samples):
             return  # nearly always
-        if not self.is_probing and now - self._probed_at >= PROBE_EVERY_SECONDS:
-            if any(each.wants_probes for each in (self.report, *others)):
-                self.is_probing = True
+        if not self.is_spinning and now - self._spun_at >= SPIN_EVERY_SECONDS:
+            if any(each.wants_shares for each in (self.report, *others)):
+                self.is_spinning = True
                 self._begin_sample(now, cpu_seconds)
             else:
                 self._share = 0
-        shares = [0 if each.wants_probes else each.share for each in others if each.share]
-        if self._share and self.report.wants_probes:
+        shares = [0 if each.wants_shares else each.share for each in others if each.share]
+        if self._share and self.report.wants_shares:
             factor = STARVED_FACTOR / 2 if self.is_starved else STARVED_FACTOR
             usual = median_high(shares) if shares else CORE * self.is_starved
             self.is_starved = factor * self._share <= usual
@@ -89,12 +91,12 @@ class CpuJudge:
     def _end_sample(self, now: float, cpu_seconds: float) -> None:
         seconds = now - self._began
         share = max(1, min(CORE, round(CORE * (cpu_seconds - self._cpu_seconds) / seconds)))
-        if self.is_probing:  # under a limit, the probe itself makes timers late
-            self.is_probing, self._share, self._probed_at = False, share, now
+        if self.is_spinning:  # under a limit, the spin itself makes timers late
+            self.is_spinning, self._share, self._spun_at = False, share, now
         elif self._late_seconds < LATE_PART_MIN * seconds or STARVED_FACTOR * share > CORE:
             self._late_samples = 0
         else:
             self._late_samples += 1
             if self._late_samples == LATE_SAMPLES_MIN and self._share >= STARVED_FACTOR * share:
-                self._probed_at = -inf  # the last probe is from before this delay
+                self._spun_at = -inf  # the last spin is from before this delay
         self._begin_sample(now, cpu_seconds)

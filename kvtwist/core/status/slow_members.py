@@ -17,12 +17,14 @@ def slow_members(answers: Iterable[Mapping[str, Any]]) -> dict[str, int]:
 
 
 def has_slow_disk(answer: Mapping[str, Any]) -> bool:
-    return bool(answer.get("is_slow")) and not answer.get("starved_share")
+    return bool(answer.get("is_slow")) and answer["name"] not in starved_members([answer])
 
 
 def starved_members(answers: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     """Return the thousandths of a core that each starved member gets."""
-    return {each["name"]: each["starved_share"] for each in answers if each.get("starved_share")}
+    return {
+        each["name"]: each["share"] for answer in answers for each in answer.get("starved") or ()
+    }
 
 
 def with_starved_members(summary: Summary, starved: Mapping[str, int]) -> Summary:

@@ -396,6 +396,8 @@ class ClusterStatus:
         abstains = any(abstentions(self.by_name().values()))  # such a node closes its links itself
         faults = [] if abstains else self._links()[1]
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
+        starved = starved_members(self.by_name().values())
+        stopped = self.silent().keys() - self.out_of_reach - starved.keys()
         return [
             *filter(None, about_security),
             *about_rollbacks,
@@ -404,11 +406,9 @@ class ClusterStatus:
             *map(str, self.skews),
             *map(str, self.unchecked()),
             *slow_member_notes(slow_members(self.by_name().values())),
-            *starved_member_notes(starved_members(self.by_name().values())),
+            *starved_member_notes(starved),
             *low_disk_notes(low_disks(self.by_name())),
-            *notes(
-                self.partition_map, self.silent().keys() - self.out_of_reach, groups, old_copies
-            ),
+            *notes(self.partition_map, stopped, groups, old_copies),
             *copy_notes(verdicts),
             *layout_notes(self.partition_map, verdicts, self.by_name(), sum(self.sizes().values())),
             *distance_notes(self.by_name()),

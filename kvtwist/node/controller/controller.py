@@ -151,6 +151,9 @@ class Controller:
                 self._meta_group.check()
             self._reconfiguration.look(self._host.led_groups())
         if is_due:
+            self._host.cpu.starved_others = {
+                name: each.cpu.share for name, each in reports if each.cpu.is_starved
+            }
             disks = {name: each.disk for name, each in reports if each.disk is not None}
             self._host.compare_disks(self._cluster.founded(), disks, number)
             self._host.balance_leaders(self._reconfiguration.changing)

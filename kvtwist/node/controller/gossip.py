@@ -28,7 +28,7 @@ from kvtwist.core.cluster.groups import SHARED, Group
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.seen import Sealed
-from kvtwist.core.controller.starvation import CpuReport
+from kvtwist.core.controller.starvation import CORE, CpuReport
 from kvtwist.core.swim import Message
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.membership.cluster import Cluster
@@ -154,8 +154,9 @@ class MapGossip:
             "sealed": report.sealed and astuple(report.sealed),
             "lagging": report.lagging or None,
             "spread_bytes": report.spread_bytes,
-            "cpu_share": report.cpu.share or None,
-            "wants_probes": report.cpu.wants_probes or None,
+            "cpu_share": report.cpu.share,
+            "wants_shares": report.cpu.wants_shares or None,
+            "is_starved": report.cpu.is_starved or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -222,13 +223,18 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     sealed = Sealed(*told) if len(told) == 3 and max(told) < _NUMBER_END else None
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
+    share = arguments.get("cpu_share")  # members up to 0.8.0 send none
     own = Report(
         disk=disk,
         is_ready=bool(arguments.get("is_ready")),
         sealed=sealed,
         lagging=tuple(id for id in shared.voters if id in lagging),
         spread_bytes=arguments.get("spread_bytes"),
-        cpu=CpuReport(arguments.get("cpu_share") or 0, bool(arguments.get("wants_probes"))),
+        cpu=CpuReport(
+            CORE if share is None else share,
+            bool(arguments.get("wants_shares")),
+            bool(arguments.get("is_starved")),
+        ),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves

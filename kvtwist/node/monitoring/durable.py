@@ -46,7 +46,7 @@ class DurableReports:
         self._is_measuring_disk = False
 
     def status(self) -> Arguments:
-        space = self._store.space
+        space, starved = self._store.space, self._host.starved_members()
         return {
             "key_count": self._host.key_count,
             "seen": [
@@ -67,7 +67,7 @@ class DurableReports:
             **self._host.node_status()._asdict(),
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
-            "starved_share": self._host.cpu.report.share if self._host.cpu.is_starved else None,
+            "starved": [{"name": name, "share": starved[name]} for name in sorted(starved)] or None,
             "distant": sorted(self._host.leader_balancer.distant) or None,
         }
 
@@ -97,7 +97,7 @@ class DurableReports:
         meaning = (
             "1 while the node gives up leadership, because its syncs are much slower than others'."
         )
-        yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.is_slow))
+        yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.is_disk_slow))
         meaning = "1 while the node gives up leadership, because others get much more CPU time."
         yield gauge("kvtwist_cpu_starved", meaning, int(self._host.cpu.is_starved))
         meaning = (

@@ -14,12 +14,13 @@ from kvtwist.wire.clock import Ticker
 
 
 class CpuShare:
-    """Runs the probes of one node.
+    """Lets one node spin when its `CpuJudge` asks for that.
 
-    A probe only keeps the reactor from sleeping, so requests go on. A simulated reactor needs none:
+    A spin only keeps the reactor from sleeping, so requests go on. A simulated reactor needs none:
     its ``cpu_seconds`` count all the time that it could have used.
 
     :ivar report: for the other members.
+    :ivar starved_others: the share of each other member whose last report says so.
     """
 
     def __init__(
@@ -34,21 +35,24 @@ class CpuShare:
         self._judge = CpuJudge(TICK_SECONDS)
         self._busy_loop = Ticker(reactor, 0, lambda: None)
         self.report = CpuReport()
-        self.is_starved = False
+        self.starved_others: dict[str, int] = {}
+
+    @property
+    def is_starved(self) -> bool:
+        return self.report.is_starved
 
     def tick(self, others: Collection[CpuReport]) -> bool:
-        """Return whether `report` or `is_starved` has changed."""
-        judge, before = self._judge, (self.report, self.is_starved)
+        """Return whether `report` has changed."""
+        judge, before = self._judge, self.report
         judge.tick(self._seconds(), self._cpu_seconds(), others)
-        if judge.is_probing and self._is_real:
+        if judge.is_spinning and self._is_real:
             self._busy_loop.start()
         else:
             self._busy_loop.stop()
         self.report = judge.report
-        if judge.is_starved != self.is_starved:
-            self.is_starved = judge.is_starved
+        if judge.is_starved != before.is_starved:
             self._events.add("cpu_share", is_starved=self.is_starved, share=self.report.share)
-        return (self.report, self.is_starved) != before
+        return self.report != before
 
     def stop(self) -> None:
         self._busy_loop.stop()

@@ -57,10 +57,11 @@ class DiskSpeeds:
 
     @property
     def own(self) -> DiskSpeed:
-        return DiskSpeed(self._judge.sync_ms, self.is_slow or self._cpu.is_starved, self._fixed_ms)
+        is_slow = self._judge.is_slow or self._cpu.is_starved
+        return DiskSpeed(self._judge.sync_ms, is_slow, self._fixed_ms)
 
     @property
-    def is_slow(self) -> bool:
+    def is_disk_slow(self) -> bool:
         """Whether the disk is slow. A starved node cannot tell."""
         return self._judge.is_slow and not self._cpu.is_starved
 

@@ -371,6 +371,12 @@ class ReplicaHost:
                 sync_ms = speeds.commit_sync_ms.get(id, 0)
                 replica.raft.expect_syncs_of(int(sync_ms / 1000 / TICK_SECONDS))
 
+    def starved_members(self) -> dict[str, int]:
+        """Return the CPU share of each, because it may be too slow to answer status itself."""
+        dead = self._liveness.dead() if self.cpu.starved_others else set()
+        shares = {name: each for name, each in self.cpu.starved_others.items() if name not in dead}
+        return shares | ({self._name: self.cpu.report.share} if self.cpu.is_starved else {})
+
     def note_stalls(self, tick: int) -> None:
         self._stalls.look(tick, self.led_groups())
 

@@ -72,7 +72,8 @@ class Gossip(amp.Command):
     * ``lagging`` (optional): the replicas that do not keep up with the shared log, which the sender
       leads.
     * ``spread_bytes`` (optional): above so much data, the sender's ``auto`` gives up a shared log.
-    * ``cpu_share`` and ``wants_probes`` (optional): see `kvtwist.core.controller.starvation`.
+    * ``cpu_share``, ``wants_shares`` and ``is_starved`` (optional): as in
+      `kvtwist.core.controller.starvation.CpuReport`.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -89,7 +90,8 @@ class Gossip(amp.Command):
         (b"lagging", Numbers(optional=True)),
         (b"spread_bytes", Natural(optional=True)),
         (b"cpu_share", Natural(optional=True)),
-        (b"wants_probes", amp.Boolean(optional=True)),
+        (b"wants_shares", amp.Boolean(optional=True)),
+        (b"is_starved", amp.Boolean(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

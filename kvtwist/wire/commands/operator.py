@@ -31,6 +31,7 @@ _SEEN: Pairs = [
     (b"for_ms", Natural()),
     (b"accusers", amp.ListOf(amp.Unicode())),
 ]
+_STARVED: Pairs = [(b"name", amp.Unicode()), (b"share", Natural())]
 _EXPIRING: Pairs = [(b"holder", amp.Unicode()), (b"left_seconds", Natural())]
 _CLONE: Pairs = [
     (b"name", amp.Unicode()),
@@ -110,7 +111,8 @@ class Status(amp.Command):
     * ``trouble``: a text that explains the condition.
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
-    * ``starved_share``: the thousandths of a core that it gets, if that is why it ``is_slow``.
+    * ``starved``: the members that get too little CPU time, each with its ``share`` of a core in
+      thousandths. If the node names itself, that is why it ``is_slow``.
     * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
     * ``disk_unknown``: why it cannot check its files or its free space.
@@ -163,7 +165,7 @@ class Status(amp.Command):
         (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
         (b"disk_unknown", amp.Unicode(optional=True)),
         (b"is_overloaded", amp.Boolean(optional=True)),
-        (b"starved_share", Natural(optional=True)),
+        (b"starved", amp.AmpList(_STARVED, optional=True)),
         (b"expiring_certificates", amp.AmpList(_EXPIRING, optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS

@@ -62,6 +62,7 @@ class SuccessionTests(SynchronousTestCase):
         for expected, facts in RANKINGS:
             found = {cause: ranking(cause, **facts) for cause in get_args(Cause)}
             self.assertEqual(found.pop("unreadable"), found["disk"])
+            self.assertEqual(found.pop("starved"), found["slow"])
             self.assertEqual([*found.values()], expected.split(), facts)
 
     def test_distances(self):
