@@ -18,7 +18,8 @@ it, so the calls get the results that they would get one after the other.
    (`kvtwist.kv.sending.outages`) move to a separate queue. They still share with each other,
    because the partition may be back, and separate commits would then run out of time.
 
-Rule 4 does not hold for calls that move to a separate queue, or are sent again.
+Rule 4 does not hold for calls that move to a separate queue, are sent again, or wait for the write
+of a call that has ended.
 """
 
 from __future__ import annotations
@@ -159,6 +160,8 @@ class HotTransactions(GroupCommit[_Call]):
         may_share = len(hot) > 1 and seconds >= TIMEOUT_SECONDS_MIN and self._takes_locks(hot)
         if may_share and self._abandoned.by_partition:  # rule 5: their aborts may need others
             may_share = self._abandoned.partitions_of(keys - hot) <= self._partitions_of(hot)
+        if may_share and self.running_commits.keys:
+            may_share = not self.running_commits.writing(keys - hot)
         if may_share and not any(map(_needs_version, operations)):
             call = _Call(operations, send, trace, self.seconds(), seconds)
             queue = self._queue_for(call, hot)

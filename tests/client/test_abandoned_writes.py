@@ -1,5 +1,6 @@
 """A write that has timed out or was cancelled never undoes a later write of its client."""
 
+from functools import partial
 from itertools import count, product
 from random import Random
 
@@ -220,6 +221,30 @@ class OwnLogsTests(SharedLogTests):
         self.result(call)
         self.deliver(relays[0])
         self.assertIsNone(self.value("new"))
+
+    def test_an_update_deletes_a_key_that_is_still_missing(self):
+        relay = self.abandon(lambda: self.kv.put("new", "old"))
+        self.assertIsNone(self.result(self.kv.update("new", lambda _: None)))
+        self.deliver(relay)
+        self.assertIsNone(self.value("new"))
+
+    def test_a_fenced_commit_is_not_sent_again_with_a_cancelled_update(self):
+        held, relays = self.result(self.kv.lock("lock", ttl_seconds=60).take()), []
+
+        def append(letter, record):
+            relays[:] = relays or [StalledRelay(self.host)]
+            return (record.value if record else b"") + letter
+
+        self.kv.update("new", lambda _: None)  # the next ones queue behind it
+        first, second = (
+            self.kv.update("new", partial(append, each), held=held) for each in (b"a", b"b")
+        )
+        self.network.run(0.05)
+        relays[0].bypass()
+        self.result(held._renewal.set_value(b"overtakes the commit"))
+        self.cancel(first)
+        self.deliver(relays[0])
+        self.assertEqual(self.successResultOf(second).value, b"b")
 
     def test_a_mark_needs_no_abort(self):
         self.cancel(self.hold_one(lambda: self.kv.put("a", "old"))[1])

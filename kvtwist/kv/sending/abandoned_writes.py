@@ -4,7 +4,7 @@ A write is *abandoned* if it has timed out or was cancelled while an attempt had
 or a frozen node may still deliver that attempt. So a later write of one of its keys is sent only if
 
 1. it is in the same session, and carries a mark above the abandoned seq. The partition refuses that
-   seq from then on, which costs nothing. This does not hold for gateways, which store few marks.
+   seq from then on, which costs nothing. A gateway stores the mark only now and then.
 2. Or both only set the same TTL, as the renewals of a lock do.
 3. Or the abandoned write was aborted (`kvtwist.kv.sending.aborts`).
 
@@ -36,7 +36,7 @@ RUNNING_ABORTS_MAX: Final = 64
 ABANDONED_MAX: Final = 2048
 """A session with so many is replaced. That needs a commit, so an outage cannot add ever more."""
 GATEWAY_ABORT_SECONDS: Final = 5.0
-"""Each write through a gateway needs its abort. That begins at once, and is tried for so long."""
+"""Through a gateway, each abandoned write is aborted at once. That is tried for so long."""
 
 Changes: TypeAlias = dict[bytes, int | None]
 """The keys that a write changes, each with its ``ttl_ms`` if the write only touches it."""

@@ -33,13 +33,16 @@ class RunningCommits:
                 request.addBoth(self._ended, request)
             self.keys.setdefault(request, set()).update(keys)
 
+    def writing(self, keys: Collection[bytes]) -> set[Deferred[Any]]:
+        """Return the requests that write any of *keys* for a call that has ended."""
+        return {each for each, written in self.keys.items() if not written.isdisjoint(keys)}
+
     def wait(self, keys: Collection[bytes], seconds: float) -> Deferred[None]:
         """Wait for the present commits with any of *keys*. Later ones could wait for this write.
 
         :raises NotSent: after *seconds*.
         """
-        requests = {each for each, written in self.keys.items() if not written.isdisjoint(keys)}
-        if not requests:
+        if not (requests := self.writing(keys)):
             return succeed(None)
         waiting: Deferred[None] = Deferred(self._waits.__delitem__)
         self._waits[waiting] = requests

@@ -34,7 +34,7 @@ from kvtwist.errors import ConditionsFailed, VersionMismatch
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.updating.pending_records import PendingRecord, PendingVersion, VersionUse
 from kvtwist.kv.updating.serial_commits import SerialCommits
-from kvtwist.kv.updating.updates import Changes, Records, Update, Write
+from kvtwist.kv.updating.updates import CallEnded, Changes, Records, Update, Write
 
 BATCH_KEYS_MAX: Final = 120
 """So many fit into a transaction of etcd."""
@@ -79,8 +79,11 @@ class _Call(Call):
 
     def end(self, result: object) -> None:
         trace, batch = self.update.trace, self.batch
-        if isinstance(result, Failure) and isinstance(batch, _Batch) and self in batch.calls:
-            self.update.view.runner.running_commits.add(batch.commit_request(), self.all_keys)
+        if isinstance(result, Failure) and isinstance(batch, _Batch):
+            view = self.update.view
+            writes = [each for step in batch.steps if step.call is self for each in step.writes]
+            keys = [view.prefix + each.key for each in writes]
+            view.runner.running_commits.add(batch.commit_request(), keys)
         if self.sender is not None and self.sender is not trace:
             trace.share(self.sender)
         if isinstance(result, Failure):
@@ -121,9 +124,13 @@ class _Batch(Batch[_Call]):
 
     is_slow = False
     committer: Trace | None = None  # of the call that sends the commit
+    steps: Sequence[_Step] = ()  # of the running commit
     _request: Deferred[Any] | None = None
     _asked: _Call | None = None
     _answer: Deferred[Changes | Failure | None] | None = None
+
+    def has_ended_call(self) -> bool:
+        return any(each.done.called for each in self.calls)
 
     def commit_request(self) -> Deferred[Any] | None:
         """Return the request of the commit. Its trace forgets it when that call ends."""
@@ -282,20 +289,22 @@ class UpdateBatches(GroupCommit[_Call]):
         if batch.is_slow and len(update.keys) > 1:
             self._end_contention(sorted((self._contended_until.keys() & batch.keys) - written))
         batch.moved_at = self.seconds()
-        for each in batch.calls:
-            if writes and batch.moved_at >= each.deadline:
-                each.give_up()
-        if not steps or any(each.done.called for each in batch.calls):  # rule 2
+        for each in [c for c in batch.calls if writes and batch.moved_at >= c.deadline]:
+            each.give_up()
+        if not steps or batch.has_ended_call():  # rule 2
             return
         if written and self._queue_for_contended(batch, written):
             return
         last = max(batch.calls, key=_deadline)
         has_result = any(step.raised is None for step in steps)
         batch.is_sent, batch.deadline = bool(writes), last.deadline
-        batch.committer = last.update.trace
+        batch.committer, batch.steps = last.update.trace, steps
+        last.update.has_ended_call = batch.has_ended_call
         self._committing |= written
         try:
             numbers = await last.update.commit(read, writes, has_result, last.deadline)
+        except CallEnded:  # rule 2
+            return
         except VersionMismatch as error:
             batch.is_sent, conflict = False, error
         else:
@@ -305,6 +314,7 @@ class UpdateBatches(GroupCommit[_Call]):
             return
         finally:
             self._committing -= written
+            batch.steps, last.update.has_ended_call = (), bool  # both are reference cycles
         self._note_conflict(batch, conflict, written)
         await batch.back_off(conflict, self.seconds() - began)
         self._queue_for_contended(batch, written)

@@ -62,11 +62,16 @@ class Write:
         return Record(self.value, version, None if before is None else before.ttl_seconds)
 
 
+class CallEnded(Exception):
+    """A commit was not sent again, because one of its calls has ended."""
+
+
 @dataclass(eq=False)
 class Update(ABC):
     """One call. It can read and commit for all calls of its type, prefix and lock.
 
     :ivar needs_version: whether the caller gets a record, and not only values.
+    :ivar has_ended_call: whether any call of the commit that it sends has ended.
     """
 
     view: View
@@ -74,6 +79,7 @@ class Update(ABC):
     ttl_seconds: Duration | None
     guard: Guard | None
     needs_version: bool = field(default=False, kw_only=True)
+    has_ended_call: Callable[[], bool] = field(default=bool, kw_only=True)
 
     @property
     @abstractmethod
@@ -127,7 +133,12 @@ class Update(ABC):
         return request
 
     def _fenced(self, send: Callable[[Condition | None], Deferred[Any]]) -> Deferred[Any]:
-        return send(None) if self.guard is None else self.guard(send)
+        def send_if_wanted(fence: Condition) -> Deferred[Any]:
+            if self.has_ended_call():
+                raise CallEnded
+            return send(fence)
+
+        return send(None) if self.guard is None else self.guard(send_if_wanted)
 
 
 @dataclass(eq=False)
@@ -147,7 +158,8 @@ class UpdateOne(Update):
     async def changes(self, records: Records) -> Changes:
         value = await self.change(records[self.key])
         if value is None:
-            return {} if records[self.key] is None else {self.key: None}
+            may_appear = self.view.runner.has_late_write({self.view.prefix + self.key})
+            return {} if records[self.key] is None and not may_appear else {self.key: None}
         return {self.key: checked_bytes("value", value)}
 
     async def commit(
@@ -170,7 +182,7 @@ class UpdateOne(Update):
         """Commit a single write, which is cheaper than a batch of one."""
         key, ttl_ms = self.key, checked_ttl(write.ttl_seconds) or KEEP_TTL
         if write.value is None:
-            if not await self._request(commands.Delete, key, deadline, version=version):
+            if not await self._request(commands.Delete, key, deadline, version=version) and version:
                 raise VersionMismatch(
                     f"the key was not changed: expected version {version}, but it does not exist"
                 )
