@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import gc
-from collections import Counter
+from collections import Counter, deque
 from dataclasses import replace
 
 from twisted.internet.defer import DebugInfo
+from twisted.logger import globalLogBeginner
 from twisted.trial.reporter import TestResult
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -61,6 +62,8 @@ def _simulations() -> set[int]:
 class MemoryTests(RunCase):
     def test_memory(self) -> None:
         """Nothing of a run stays in memory, so a campaign can be long."""
+        # Under pytest, logging never begins, so Twisted keeps the last events and their objects.
+        self.patch(globalLogBeginner._initialBuffer, "_buffer", deque(maxlen=0))
         before = _simulations()
         run(13)
         self.assertEqual(_simulations() - before, set())
