@@ -61,7 +61,7 @@ def gateway_load(gateways: Nodes, number: int = 0) -> Measure:
 
 def etcd_client(database: EtcdMembers, stack: ExitStack) -> Measure:
     """The Go client of etcd, with all members."""
-    generator = etcd.load(stack, etcd.build(stack), "all", database, KEYS)
+    generator = etcd.load(stack, etcd.build(stack), "all", database.ports, KEYS)
     generator.fill(VALUE_BYTES)
 
     def measure(operation: str, in_flight: int, length_seconds: float) -> float:

@@ -136,7 +136,7 @@ def start_all(stack: ExitStack, row: Row, options: argparse.Namespace) -> dict[s
     progress(f"etcd: {row.keys:,} keys")
     members = etcd.start(stack)
     for title, way in ETCD_WAYS.items():
-        start = partial(etcd.load, stack, program, way, members, row.keys)
+        start = partial(etcd.load, stack, program, way, members.ports, row.keys)
         series[title] = Series([member.pid for member in members.members], start(), start)
     series["etcd, leader"].client.fill(row.value_bytes)
     return series

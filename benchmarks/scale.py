@@ -5,23 +5,26 @@ random bytes. A scan reads 100 keys. Each figure is of one run.
 
 With --ttl, the restored keys expire in one to two weeks, and each put sets a TTL of two weeks.
 With --engine, a gateway puts the keys, each with a TTL of two weeks.
+
+--reboot runs the scenario of harness/sessions.py instead, in both layouts and on etcd: a node
+misses puts and returns, a backup is made and restored, and a disk is replaced. --lost-disk compares
+the layouts' rates, and replaces a disk under a full load of puts.
 """
 
 from __future__ import annotations
 
 import argparse
 import math
-import os
 import sys
-from collections import abc
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from random import randrange
+from tempfile import TemporaryDirectory
 from time import monotonic
 
+from harness import sessions
 from harness.databases import add_engine_option
-from harness.generator import KEY_FORMAT, Generator
+from harness.generator import Generator
 from harness.machine import (
     cpu_seconds,
     disk_read_bytes,
@@ -30,51 +33,15 @@ from harness.machine import (
     take_peak_rss_bytes,
 )
 from harness.nodes import Nodes
-from harness.script import Failed, script, seconds
+from harness.restored import LONG_TTL_SECONDS, kvcli, write_backup
+from harness.script import script, seconds
+from harness.sessions import Figures
 from kvtwist.blocking import Client
-from kvtwist.core.ring import partition_of
-from kvtwist.core.state.partition_state import StateView
-from kvtwist.core.state.snapshot import Snapshot
-from kvtwist.storage.backup import BackupHeader, BackupWriter
-from kvtwist.testing.processes import KVCLI
 
-PARTITIONS = 64
 VALUE_BYTES = 100
-LONG_TTL_SECONDS = 14 * 24 * 3600
 SHORT_TTL_SECONDS = 2
 EXPIRY_SECONDS_MAX = 30
-
-Figures = abc.Generator[tuple[str, float], None, None]
-
-
-def write_backup(path: Path, count: int, has_ttls: bool) -> None:
-    def expiry_ms() -> int:
-        return randrange(500 * LONG_TTL_SECONDS, 1000 * LONG_TTL_SECONDS) if has_ttls else 0
-
-    partitions: list[list[bytes]] = [[] for _ in range(PARTITIONS)]
-    for key in map(KEY_FORMAT.__mod__, range(count)):
-        partitions[partition_of(key, PARTITIONS)].append(key)
-    with path.open("wb") as file:
-        writer = BackupWriter(file, BackupHeader("0" * 32, PARTITIONS, 3, 64, 1, "0"))
-        for number, keys in enumerate(partitions):
-            records = [(key, (os.urandom(VALUE_BYTES), 1, expiry_ms())) for key in keys]
-            writer.write(number, 1, Snapshot(StateView(1, 1, 1, 0, [], records)).chunks())
-        writer.finish()
-
-
-def kvcli(nodes: Nodes, *commands: str) -> tuple[float, float]:
-    """Run them at once. Returns the seconds, and the highest peak RSS in MB."""
-    began, peak_bytes = monotonic(), 0
-    programs = [
-        nodes.run((*KVCLI, f"--peers={nodes.peers}", *each.split()), f"kvcli-{number}")
-        for number, each in enumerate(commands)
-    ]
-    for program in programs:
-        while not program.ends_within(0.1):
-            peak_bytes = max(peak_bytes, take_peak_rss_bytes(program.pid))
-        if program.status:
-            raise Failed(program.output)
-    return monotonic() - began, peak_bytes / 1e6
+LAYOUTS = ("each", "one")
 
 
 def costs(nodes: Nodes, load: Generator, length: float) -> Figures:
@@ -112,8 +79,8 @@ def largest_mb(nodes: Nodes) -> float:
 
 
 def of_nodes(keys: int, options: argparse.Namespace) -> Figures:
-    with closing(Nodes(3, (*options.node_option,), sys.executable, False)) as nodes:
-        write_backup(nodes.directory / "given", keys, options.ttl)
+    with closing(Nodes(3, (*options.node_option,), options.python, False)) as nodes:
+        write_backup(nodes.directory / "given", keys, VALUE_BYTES, options.ttl)
         first, *others = (f"restore given --id=node-{n} --partitions=16" for n in (1, 2, 3))
         yield from zip(("restore, s", "its RSS, MB"), kvcli(nodes, first), strict=True)
         kvcli(nodes, *others)
@@ -144,6 +111,26 @@ def of_gateways(keys: int, options: argparse.Namespace) -> Figures:
         yield "largest gateway, MB", largest_mb(nodes)
 
 
+def of_sessions(keys: int, options: argparse.Namespace) -> Figures:
+    """Run a scenario on one store after the other."""
+    scenario = sessions.lost_disk
+    if options.reboot:
+        scenario = partial(sessions.reboot, missed=options.missed)
+    with TemporaryDirectory(prefix="kvtwist-") as directory:
+        given = Path(directory, "given")
+        for name in options.only or (*LAYOUTS, *["etcd"] * options.reboot):
+            with ExitStack() as stack:
+                if name == "etcd":
+                    store = sessions.Etcd(stack, keys)
+                else:
+                    if not given.exists():
+                        write_backup(given, keys, sessions.VALUE_BYTES, has_ttls=True)
+                    flags = (*options.node_option, f"--groups={name}")
+                    store = sessions.Kvtwist(stack, given, keys, options.python, flags)
+                for what, figure in scenario(store, options.seconds):
+                    yield f"{name:<6}{what}", figure
+
+
 def millions(text: str) -> int:
     """Parse a number of keys. A scan expects full hundreds."""
     if not 0.001 <= float(text) <= 100:
@@ -167,18 +154,29 @@ def main() -> None:
     add("--ttl", action="store_true", help="give each key a TTL")
     add("--node-option", action="append", default=[], metavar="FLAG", help="for each node")
     add("--commit", default="", help="with --engine: run the gateways of that commit")
+    add("--python", default=sys.executable, help="that of the nodes, for the compiled wheel")
+    scenarios = parser.add_mutually_exclusive_group()
+    scenarios.add_argument("--reboot", action="store_true", help="see above")
+    scenarios.add_argument("--lost-disk", action="store_true", help="see above")
+    add("--missed", type=int, default=24_000, metavar="N", help="puts, for --reboot (24000)")
+    add("--only", nargs="+", choices=(*LAYOUTS, "etcd"), default=(), help="of their stores")
     add_engine_option(parser)
     options = parser.parse_args()
-    about = facts(options.engine)
+    about = facts(options.engine, "etcd" if options.reboot else "")
+    has_scenario = options.reboot or options.lost_disk
+    if has_scenario and options.engine:
+        parser.error("--reboot and --lost-disk measure nodes with disks, and take no --engine")
+    if options.only and not (options.reboot or (options.lost_disk and "etcd" not in options.only)):
+        parser.error("--only needs --reboot, or for a layout --lost-disk")
     if options.commit and not options.engine:
         parser.error("--commit needs --engine")
-    measure = of_gateways if options.engine else of_nodes
+    measure = of_sessions if has_scenario else of_gateways if options.engine else of_nodes
     if options.engine:
         print("without restore, backup and restart: the database has the data")
     for keys in options.keys:
         with script(), closing(measure(keys, options)) as figures:
             for name, figure in figures:
-                print(f"{keys:>11,} keys  {name:<28}{figure:>10,.1f}", flush=True)
+                print(f"{keys:>11,} keys  {name:<32}{figure:>10,.1f}", flush=True)
     print(about)
 
 

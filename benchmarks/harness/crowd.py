@@ -46,7 +46,7 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
                 yield from _Kvtwist(title, nodes, generator, options).rows(options.calls)
         if program:
             members = etcd.start(stack)
-            generator = etcd.load(stack, program, "leader", members, KEYS)
+            generator = etcd.load(stack, program, "leader", members.ports, KEYS)
             pids = [each.pid for each in members.members]
             store = _Store(f"etcd {version_of('etcd')}", pids, generator, options)
             yield from store.rows([each for each in options.calls if each != "job"])

@@ -3,6 +3,8 @@
 `harness.load`, `harness.blocking_load` and ``peers/etcdload`` read lines ``OPERATION VALUE_BYTES
 IN_FLIGHT SECONDS``, and answer with a `Sample`. An operation is ``put``, ``get``, ``mix`` (95 %
 gets), or ``fill``, which puts every key once. A get that finds no value fails.
+``get-put`` gets a key and then puts it. ``counted`` takes a number of puts in the place of SECONDS.
+For nodes, which compress, each value of these two is random.
 
 Three more put two keys atomically: ``batch`` and ``local`` (a transaction) with one hash tag, and
 ``across`` in two partitions. ``hot`` is ``across`` with the same two keys each time. ``sale`` is

@@ -12,8 +12,8 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from itertools import cycle, takewhile
-from random import random, sample
+from itertools import cycle, islice, takewhile
+from random import randbytes, random, sample
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -144,7 +144,16 @@ async def answer(
         values = {KEY_FORMAT % number: value for number in numbers}
         return put_all(client, values, is_gateway, ttl_seconds)
 
-    calls = compound_calls(client, keys, value)
+    def put_random(number: int) -> Awaitable[object]:
+        return client.put(KEY_FORMAT % number, randbytes(len(value)), ttl_seconds=ttl_seconds)
+
+    async def get_and_put(number: int) -> object:
+        return await client.get(KEY_FORMAT % number) and await put_random(number)
+
+    if operation == "counted":
+        numbers = islice(random_numbers(keys, math.inf), int(seconds))
+        return await measure(put_random, numbers, int(in_flight))
+    calls = compound_calls(client, keys, value) | {"get-put": get_and_put}
     if operation in calls:
         return await measure(calls[operation], random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "fill":

@@ -133,8 +133,17 @@ def _seconds(pid: int, fields: slice) -> float:
 
 def disk_read_bytes(pids: Iterable[int]) -> int:
     """Return how much these processes have read from disks. The page cache does not count."""
+    return _io_bytes(pids, "read_bytes")
+
+
+def disk_written_bytes(pids: Iterable[int]) -> int:
+    """Return how much these processes have written to files."""
+    return _io_bytes(pids, "write_bytes")
+
+
+def _io_bytes(pids: Iterable[int], name: str) -> int:
     counters = "".join(Path(f"/proc/{pid}/io").read_text() for pid in pids)
-    return sum(map(int, re.findall(r"^read_bytes: (\d+)", counters, re.MULTILINE)))
+    return sum(map(int, re.findall(rf"^{name}: (\d+)", counters, re.MULTILINE)))
 
 
 def take_peak_rss_bytes(pid: int) -> int:

@@ -12,7 +12,7 @@ from harness.commits import checkout
 from harness.databases import Database, servers_of, start_database
 from harness.generator import KEYS, Generator
 from harness.machine import cpu_seconds, family_cpu_seconds
-from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports, node_command
+from kvtwist.testing.processes import KVCLI, TWISTD, Processes, Program, free_ports, node_command
 
 _BENCHMARKS = Path(__file__).resolve().parents[1]
 _LOG_LINES = 5
@@ -42,7 +42,7 @@ class Nodes(Processes):
         cert = [f"KVTWIST_CERT={self.directory / 'admin.pem'}"] * has_tls
         path = f"{_BENCHMARKS}:{tree}" if tree else _BENCHMARKS
         self._python = ("env", f"PYTHONPATH={path}", *cert, python)
-        self.twistd = (*self._python, *TWISTD[1:])
+        self.twistd, self.cli = (*self._python, *TWISTD[1:]), (*self._python, *KVCLI[1:])
         if has_tls:
             self.kvcli("cert", "init").check_returncode()
             names = (f"node-{number + 1}" for number in range(count))

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -40,10 +41,10 @@ def build(stack: ExitStack) -> str:
     return program
 
 
-def load(stack: ExitStack, program: str, way: str, etcd: EtcdMembers, keys: int) -> Generator:
+def load(stack: ExitStack, program: str, way: str, ports: Sequence[int], keys: int) -> Generator:
     """Start a load generator.
 
     :param way: ``all`` uses all members in turns, ``leader`` only the leader.
     """
-    command = (program, way, str(keys), *(f"127.0.0.1:{port}" for port in etcd.ports))
+    command = (program, way, str(keys), *(f"127.0.0.1:{port}" for port in ports))
     return stack.enter_context(closing(Generator("etcdload", command)))

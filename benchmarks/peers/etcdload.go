@@ -94,6 +94,10 @@ func main() {
 			next = fill(client, keys, value)
 		case "put", "get", "mix":
 			next = during(seconds, requests(client, keys, value, putShares[operation]))
+		case "get-put":
+			next = during(seconds, getAndPut(client, keys, value))
+		case "counted":
+			next = times(int64(seconds), requests(client, keys, value, 1))
 		case "batch", "local", "across":
 			next = during(seconds, pairs(client, keys, value))
 		case "hot":
@@ -160,6 +164,28 @@ func during(seconds float64, next call) call {
 			return io.EOF
 		}
 		return next(within)
+	}
+}
+
+// times makes a number of calls.
+func times(count int64, next call) call {
+	return func(within context.Context) error {
+		if atomic.AddInt64(&count, -1) < 0 {
+			return io.EOF
+		}
+		return next(within)
+	}
+}
+
+// getAndPut gets a random key, and then puts it.
+func getAndPut(client *clientv3.Client, keys int, value string) call {
+	return func(within context.Context) error {
+		name := key(rand.Intn(keys))
+		_, err := client.Get(within, name)
+		if err == nil {
+			_, err = client.Put(within, name, value)
+		}
+		return err
 	}
 }
 
