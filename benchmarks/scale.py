@@ -16,11 +16,13 @@ from __future__ import annotations
 import argparse
 import math
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
+from typing import Any
 
 from harness import sessions
 from harness.databases import add_engine_option
@@ -113,7 +115,8 @@ def of_gateways(keys: int, options: argparse.Namespace) -> Figures:
 
 def of_sessions(keys: int, options: argparse.Namespace) -> Figures:
     """Run a scenario on one store after the other."""
-    scenario = sessions.lost_disk
+    scenario: Callable[[Any, float], Figures] = sessions.lost_disk
+    store: sessions.Store
     if options.reboot:
         scenario = partial(sessions.reboot, missed=options.missed)
     with TemporaryDirectory(prefix="kvtwist-") as directory:

@@ -133,16 +133,18 @@ def _seconds(pid: int, fields: slice) -> float:
 
 def disk_read_bytes(pids: Iterable[int]) -> int:
     """Return how much these processes have read from disks. The page cache does not count."""
-    return _io_bytes(pids, "read_bytes")
+    return _io_bytes((Path(f"/proc/{pid}") for pid in pids), "read_bytes")
 
 
-def disk_written_bytes(pids: Iterable[int]) -> int:
-    """Return how much these processes have written to files."""
-    return _io_bytes(pids, "write_bytes")
+def disk_written_bytes(pid: int, thread_name: str = "") -> int:
+    """Return how much a process, or its threads of that name, have written to files."""
+    process = Path(f"/proc/{pid}")
+    threads = (e for e in process.glob("task/*") if (e / "comm").read_text().strip() == thread_name)
+    return _io_bytes(threads if thread_name else [process], "write_bytes")
 
 
-def _io_bytes(pids: Iterable[int], name: str) -> int:
-    counters = "".join(Path(f"/proc/{pid}/io").read_text() for pid in pids)
+def _io_bytes(directories: Iterable[Path], name: str) -> int:
+    counters = "".join((each / "io").read_text() for each in directories)
     return sum(map(int, re.findall(rf"^{name}: (\d+)", counters, re.MULTILINE)))
 
 

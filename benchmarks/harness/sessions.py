@@ -186,7 +186,9 @@ def reboot(store: Store, seconds: float, missed: int) -> Figures:
     store.load.ask(f"counted {MISSED_VALUE_BYTES} {IN_FLIGHT} {missed}")
     store.load.sample(generator.FILL_SECONDS_MAX)
     yield from disturbance("catch-up", store, store.restart)
-    yield "  it writes, MB", disk_written_bytes([store.servers[-1].pid]) / 1e6
+    yield "  it writes, MB", disk_written_bytes(pid := store.servers[-1].pid) / 1e6
+    if isinstance(store, Kvtwist):
+        yield "  of that in compactions, MB", disk_written_bytes(pid, "rocksdb:low") / 1e6
     yield "  largest server, MB", largest_mb(store)
     time.sleep(seconds)  # until the leaders are back in place
     yield from disturbance("backup", store, store.backup)

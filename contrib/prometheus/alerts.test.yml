@@ -107,6 +107,8 @@ tests:
     input_series:
       - series: 'kvtwist_refused_total{job="kvtwist", instance="a", limit="cpu"}'
         values: "0 500x10 600+100x10"
+      - series: 'kvtwist_refused_total{job="kvtwist", instance="b", limit="disk"}'
+        values: "0 500x10 600+100x10"
     alert_rule_test:
       - {eval_time: 7m, alertname: NodeOverloaded}
       - eval_time: 20m
@@ -115,7 +117,12 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, limit: cpu, severity: warning}
             exp_annotations:
               summary: "a is overloaded."
-              description: "It refuses requests for lack of CPU time. `kvcli top` shows where its load comes from."
+              description: "It refuses requests, because its cpu cannot keep up. `kvcli top` shows where its load comes from."
+              runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
+          - exp_labels: {job: kvtwist, instance: b, limit: disk, severity: warning}
+            exp_annotations:
+              summary: "b is overloaded."
+              description: "It refuses requests, because its disk cannot keep up. `kvcli top` shows where its load comes from."
               runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
   - name: Many elections are an alert. Many hand-overs are none.
@@ -212,7 +219,7 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, severity: warning}
             exp_annotations:
               summary: "a has given up leadership, because its disk is slow."
-              description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
+              description: "Writes wait for it if another node fails. It leads again by itself when its disk is fast."
               runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
   - name: A gateway whose sweep keeps failing is named. One that recovers at once is not.

@@ -98,13 +98,13 @@ groups:
           runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
       - alert: NodeOverloaded
-        expr: rate(kvtwist_refused_total{limit="cpu"}[2m]) > 0
+        expr: rate(kvtwist_refused_total{limit=~"cpu|disk"}[2m]) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is overloaded."
-          description: "It refuses requests for lack of CPU time. `kvcli top` shows where its load comes from."
+          description: "It refuses requests, because its {{ $labels.limit }} cannot keep up. `kvcli top` shows where its load comes from."
           runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
       - alert: SlowDisk
@@ -124,7 +124,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has given up leadership, because its disk is slow."
-          description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
+          description: "Writes wait for it if another node fails. It leads again by itself when its disk is fast."
           runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
       - alert: NodeStarved

@@ -48,7 +48,7 @@ has no events.
     Whether the free space ``is_low``: under the node's reserve.
 ``disk_speed``
     The node's syncs take ``sync_ms``. If it ``is_slow``, it gives up leadership; otherwise it takes
-    it again.
+    it again. If its reads are the cause, ``record_us`` is the time for each record.
 ``cpu_share``
     The node gets a ``share`` of a core, in thousandths. If it ``is_starved``, it gives up
     leadership; otherwise it takes it again.
@@ -105,6 +105,11 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "missed": {"count": int},
 }
 """The fields on which programs rely."""
+
+CPU: Final = "cpu"
+DISK: Final = "disk"
+OVERLOAD_REASONS: Final = {CPU: "for lack of CPU time", DISK: "because disk reads cannot keep up"}
+"""Why an overloaded node refuses requests, by the ``limit`` of its ``refused`` events."""
 
 
 class Event(NamedTuple):

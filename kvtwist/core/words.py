@@ -72,3 +72,8 @@ def size(size_bytes: int) -> str:
     if size_bytes < 1_000_000:
         return f"{max(size_bytes // 1000, 1)} KB"
     return f"{size_bytes / 1_000_000:,.0f} MB"
+
+
+def read_rate(record_us: int) -> str:
+    """The rate of a disk that needs so many microseconds for each record."""
+    return f"{round(1e6 / record_us):,} records a second"

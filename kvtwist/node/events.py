@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvtwist.core.cluster.groups import Group, partition_of_group
-from kvtwist.core.events import Event
+from kvtwist.core.events import DISK, OVERLOAD_REASONS, Event
 from kvtwist.core.raft import AddLearner, Change, Demote, Promote, Remove, RoleChange
 from kvtwist.core.text import printable
 
@@ -23,7 +23,7 @@ PREFIX_DELETES_MAX: Final = 1000
 """These events have a list of their own: clients make them, and must not push out others."""
 COUNT_SECONDS: Final = 1.0
 OVERLOADED_SECONDS: Final = 10.0
-"""A node reports overload for so long after it has refused a request for lack of CPU time."""
+"""A node reports overload for so long after it has refused a request because of that."""
 OVERLOAD_WARNING_SECONDS: Final = 60.0
 """The log gets at most one warning of an overload in this time."""
 CALLERS_MAX: Final = 3
@@ -67,6 +67,7 @@ class NodeEvents:
         self._waiting: dict[Deferred[None], None] = {}
         self._waking: Any = None
         self._overloaded_until = self._next_warning_at = float("-inf")
+        self._overload_limit = ""
         self.latest = 0
         self.groups: Mapping[int, Group] = {}
         self.shared_partitions = 1
@@ -209,17 +210,20 @@ class NodeEvents:
     def refused(self, limit: str) -> None:
         """The node has refused a request or a connection: over *limit*."""
         self._count("refused", ("limit", limit))
-        if limit == "cpu":
-            self._note_overload()
+        if limit in OVERLOAD_REASONS:
+            self._note_overload(limit)
 
-    def _note_overload(self) -> None:
+    def _note_overload(self, limit: str) -> None:
         now = self._seconds()
-        self._overloaded_until = now + OVERLOADED_SECONDS
+        self._overloaded_until, self._overload_limit = now + OVERLOADED_SECONDS, limit
         if now >= self._next_warning_at:
             self._next_warning_at = now + OVERLOAD_WARNING_SECONDS
-            _log.warn(
-                "this node is overloaded, and refuses requests for lack of CPU time: see kvcli top"
-            )
+            why = OVERLOAD_REASONS[limit]
+            _log.warn("this node is overloaded, and refuses requests {why}: see kvcli top", why=why)
+
+    @property
+    def is_disk_overloaded(self) -> bool:
+        return self.is_overloaded and self._overload_limit == DISK
 
     @property
     def is_overloaded(self) -> bool:

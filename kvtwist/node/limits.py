@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from kvtwist.core import deprecated
+from kvtwist.core.controller.layout import SPREAD_BYTES
 from kvtwist.errors import ConfigurationError
 from kvtwist.storage.engine import BLOCK_CACHE_BYTES
 from kvtwist.wire.amp.boxes import BoxLimits
@@ -86,6 +87,11 @@ class Limits:
         BLOCK_CACHE_BYTES,
         "Memory for RocksDB's block cache. A request whose data is not cached is slower, because "
         "it has to read from disk.",
+    )
+    shared_log_bytes_max: int = _setting(
+        SPREAD_BYTES,
+        "With groups auto, the partitions share a Raft log up to so much data. Set the same on all "
+        "nodes: the highest value ends a shared log, and half of the lowest begins one.",
     )
 
     def __post_init__(self) -> None:

@@ -122,6 +122,7 @@ def assemble(
         on_fatal_error=environment.on_fatal_error,
         seconds=seconds,
         first_layout=config.groups,
+        spread_bytes=limits.shared_log_bytes_max,
     )
     readiness = Readiness(config.name, host)
     host.on_tick = controller.tick
@@ -159,6 +160,7 @@ def assemble(
         peers=peers,
         admission=admission,
         router=router,
+        is_engine_full=partitions.is_disk_behind,
         starter=_starter(shared, rules, peers, directory),
         responders={
             commands.RaftMessages: transport.receive,
@@ -174,7 +176,7 @@ def assemble(
             commands.BackupDone: reports.backup_done,
         },
         reports=Reports(
-            reports.status,
+            lambda: reports.status() | {"spread_bytes": limits.shared_log_bytes_max},
             host.figures,
             host.describe,
             host.trouble,

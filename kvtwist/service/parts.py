@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.events import CPU, DISK
 from kvtwist.core.rights import Kind
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.connections import MemberConnections
@@ -58,7 +59,7 @@ class Assembly:
     :ivar before_stop: the first step of a stop, while the node still serves requests.
     :ivar stop_data: refuses requests with this error from now on. Fires when the disk has all
         changes.
-    :ivar is_engine_full: whether requests must wait for the engine of a gateway.
+    :ivar is_engine_full: whether requests must wait for the disk, or for the engine of a gateway.
     :ivar raft: ``None`` on a node without a disk.
     """
 
@@ -110,6 +111,7 @@ class Parts:
             wall_seconds=environment.wall_seconds,
             tls=environment.tls,
             is_engine_full=assembly.is_engine_full,
+            engine_limit=DISK if raft else CPU,
             on_lost=expiring.connection_lost,
         )
         if raft:

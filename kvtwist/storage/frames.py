@@ -17,7 +17,7 @@ from kvtwist.errors import StoreDamaged
 
 _FORMAT: Final = 1
 _HEAD: Final = struct.Struct(">BII")
-_HEAD_BYTES: Final = _HEAD.size
+HEAD_BYTES: Final = _HEAD.size
 _checksum: Final = crc32  # faster: compiled code looks up imported names at each use
 PAYLOAD_BYTES_MAX: Final = (1 << 32) - 1
 
@@ -32,10 +32,10 @@ def decode_frame(key: bytes, frame: bytes) -> bytes:
 
     :raises StoreDamaged: key or frame is damaged. Do not use the payload (S3).
     """
-    if len(frame) < _HEAD_BYTES:
+    if len(frame) < HEAD_BYTES:
         raise StoreDamaged(f"the record {_shown(key)} is cut off: the disk has damaged it")
     form, checksum, length = _HEAD.unpack_from(frame)
-    payload = frame[_HEAD_BYTES:]
+    payload = frame[HEAD_BYTES:]
     if form != _FORMAT or length != len(payload) or checksum != _checksum(payload, _checksum(key)):
         raise StoreDamaged(
             f"the record {_shown(key)} has a wrong checksum: the disk has damaged it"

@@ -35,7 +35,7 @@ from kvtwist.core.state.snapshot import Restore, Snapshot
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch, EngineView
-from kvtwist.storage.frames import encode_frame
+from kvtwist.storage.frames import HEAD_BYTES, encode_frame
 from kvtwist.storage.layout import (
     ANSWER,
     DATA_PREFIX_BYTES,
@@ -66,6 +66,8 @@ from kvtwist.storage.states import (
     save_sessions,
 )
 
+STEP_BYTES = 16 << 10
+"""A node reads or decodes so much of a snapshot at a time, while requests wait for its thread."""
 BATCH_BYTES = 1 << 20
 """The size of the batches that write a snapshot. Only a batch's last record or session may exceed
 it."""
@@ -240,6 +242,8 @@ class Batches:
     def __init__(self, batch_bytes: int) -> None:
         self._batch_bytes = batch_bytes
         self._batch = Batch()
+        self._index_keys: list[bytes] = []
+        self._index_bytes = 0
         self._full: list[Batch] = []
 
     def begin(self, batch: Batch) -> None:
@@ -250,14 +254,28 @@ class Batches:
         self._batch.put(key, encode_frame(key, payload))
         self._close_if_full()
 
+    def put_index_key(self, key: bytes) -> None:
+        """Put a key without a payload. Such keys end their batch, in sorted order, because RocksDB
+        inserts a key almost twice as fast if it follows the previous one."""
+        self._index_keys.append(key)
+        self._index_bytes += len(key) + HEAD_BYTES
+        self._close_if_full()
+
     def extend(self, batch: Batch) -> None:
         self._batch.extend(batch)
         self._close_if_full()
 
     def _close_if_full(self) -> None:
-        if self._batch.size_bytes >= self._batch_bytes:
-            self._full.append(self._batch)
-            self._batch = Batch()
+        if self._batch.size_bytes + self._index_bytes >= self._batch_bytes:
+            self._close()
+
+    def _close(self) -> None:
+        batch, self._batch = self._batch, Batch()
+        for key in sorted(self._index_keys):
+            batch.put(key, encode_frame(key, b""))
+        self._index_keys, self._index_bytes = [], 0
+        if batch:
+            self._full.append(batch)
 
     def take_full(self) -> list[Batch]:
         full, self._full = self._full, []
@@ -265,8 +283,8 @@ class Batches:
 
     def take_all(self) -> list[Batch]:
         """Return the full batches and the last one."""
-        batch, self._batch = self._batch, Batch()
-        return [*self.take_full(), batch] if batch else self.take_full()
+        self._close()
+        return self.take_full()
 
 
 class _WriteOnlyRecords:
@@ -308,7 +326,7 @@ class _WriteOnlyDue:
         self._prefix = data_prefix(DUE, group, data_version)
 
     def put(self, key: bytes, value: bool) -> None:
-        self._batches.put(self._prefix + key, b"")
+        self._batches.put_index_key(self._prefix + key)
 
     def remove(self, key: bytes) -> bool:
         raise AssertionError("a snapshot that is being written is not read")

@@ -22,7 +22,7 @@ FAILED is final: the store calls the `on_failed` callbacks once, and the node mu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -33,6 +33,7 @@ from twisted.python.failure import Failure
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.errors import DiskFull, OutcomeUnknown, StorageError, StoreFailed
 from kvtwist.storage.engine import Batch, Engine, NotCached
+from kvtwist.storage.read_load import ReadLoad
 from kvtwist.storage.reclaim import (
     EVERYTHING,
     MEASURE_SECONDS,
@@ -43,7 +44,7 @@ from kvtwist.storage.reclaim import (
 )
 from kvtwist.storage.space import DiskSpace
 from kvtwist.storage.watermarks import Watermark, Watermarks
-from kvtwist.storage.worker import Worker
+from kvtwist.storage.worker import AGAIN, Again, Worker
 
 REOPEN_SECONDS: Final = 1.0
 """The pause between two attempts to reopen the database after the disk was full."""
@@ -87,6 +88,7 @@ class Store:
     :ivar trouble: why the store is not open, as text for people.
     :ivar commits: the number of commits since the start.
     :ivar space: of the disk; unknown before `keep_reserve`.
+    :ivar read_load: of `read_records`.
     :ivar syncs: how long the commits with a sync took.
     :ivar fixed_sync_seconds: so long a sync takes however little it writes, as far as is known.
     """
@@ -130,6 +132,7 @@ class Store:
         self.condition = StoreCondition.OPEN
         self.trouble = ""
         self.commits = 0
+        self.read_load = ReadLoad(lambda: reactor.seconds())
         self.syncs = Histogram()
         self.fixed_sync_seconds = 0.0
         self._sync_began: float | None = None
@@ -338,12 +341,42 @@ class Store:
         """Return the latest value, if it is in memory."""
         return self._engine.get_cached(key)
 
-    def read(self, job: Callable[[Engine], _Result]) -> Deferred[_Result]:
+    def read(self, job: Callable[[Engine], _Result | Again]) -> Deferred[_Result]:
         """Run *job* on the reader thread; the Deferred fires with its result. *job* must not
         commit."""
         if self.condition is StoreCondition.FAILED or self._closing is not None:
             return fail(self._refusal())
         return self._reader.do(lambda: job(self._engine))
+
+    def read_records(
+        self, job: Callable[[Engine], _Result], count: Callable[[_Result], int]
+    ) -> Deferred[_Result]:
+        """`read` for a request or a log entry, which `read_load` measures.
+
+        :param count: returns how many records *job* has read for its result.
+        """
+
+        def ended(result: Any) -> Any:
+            self.read_load.end(
+                self._reader.job_seconds, 0 if isinstance(result, Failure) else count(result)
+            )
+            return result
+
+        self.read_load.begin()
+        return self.read(job).addBoth(ended)
+
+    def read_in_steps(self, steps: Iterator[_Result]) -> Deferred[list[_Result]]:
+        """Collect the items of *steps* on the reader thread. Other reads wait for only one step,
+        and not for the whole job. So keep each step under a millisecond."""
+        found: list[_Result] = []
+
+        def step(_: Engine) -> list[_Result] | Again:
+            for item in steps:
+                found.append(item)
+                return AGAIN
+            return found
+
+        return self.read(step)
 
     def disk_use(self) -> Deferred[DiskUse]:
         """Measure the disk, on the reader thread."""

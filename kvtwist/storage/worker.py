@@ -9,7 +9,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Protocol, TypeVar
+from time import monotonic
+from typing import Any, Final, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -17,10 +18,22 @@ from twisted.python.failure import Failure
 _Result = TypeVar("_Result")
 
 
-class Worker(Protocol):
-    """Runs jobs outside of the reactor thread, one after the other, in the order of the calls."""
+class Again:
+    """What a job returns to run once more, after the jobs that have arrived meanwhile."""
 
-    def do(self, job: Callable[[], _Result]) -> Deferred[_Result]:
+
+AGAIN: Final = Again()
+
+
+class Worker(Protocol):
+    """Runs jobs outside of the reactor thread, one after the other, in the order of the calls.
+
+    :ivar job_seconds: how long the last run took of the job whose Deferred is firing.
+    """
+
+    job_seconds: float
+
+    def do(self, job: Callable[[], _Result | Again]) -> Deferred[_Result]:
         """Run *job*. The Deferred fires on the reactor thread, with the job's result or
         exception."""
 
@@ -40,8 +53,9 @@ class Thread:
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._stopped: Deferred[None] | None = None
+        self.job_seconds = 0.0
 
-    def do(self, job: Callable[[], _Result]) -> Deferred[_Result]:
+    def do(self, job: Callable[[], _Result | Again]) -> Deferred[_Result]:
         assert self._stopped is None, "a stopped worker takes no jobs"
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
@@ -60,15 +74,26 @@ class Thread:
         return self._stopped
 
     def _work(self) -> None:
-        while (task := self._jobs.get()) is not None:
+        while (task := self._jobs.get()) is not None or not self._jobs.empty():
+            if task is None:  # a job runs again after the stop
+                self._jobs.put(None)
+                continue
             job, done = task
+            began = monotonic()
             try:
                 result = job()
             except BaseException:
-                self._reactor.callFromThread(done.errback, Failure())
+                result = Failure()
+            if result is AGAIN:
+                self._jobs.put(task)
             else:
-                self._reactor.callFromThread(done.callback, result)
+                self._reactor.callFromThread(self._tell, done, result, monotonic() - began)
+            del result  # it may be large
         self._reactor.callFromThread(self._end)
+
+    def _tell(self, done: Deferred[Any], result: object, seconds: float) -> None:
+        self.job_seconds = seconds
+        done.callback(result)  # a `Failure` calls the errback
 
     def _end(self) -> None:
         thread, stopped = self._thread, self._stopped

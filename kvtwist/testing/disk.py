@@ -10,7 +10,7 @@ without its watermarks.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,11 +23,12 @@ from twisted.python.failure import Failure
 from kvtwist.errors import DiskFull, StorageError, StoreFailed
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, NotCached
-from kvtwist.storage.layout import END
+from kvtwist.storage.layout import END, RECORD
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.store import Store
 from kvtwist.storage.watermarks import Watermark, Watermarks
+from kvtwist.storage.worker import AGAIN
 from kvtwist.testing.memory_engine import MemoryEngine
 from kvtwist.testing.network import Host
 
@@ -41,6 +42,7 @@ class DiskQuality:
     :ivar cold: the share of such lookups.
     :ivar late: the share of reads whose result arrives late, so that commits can overtake it.
     :ivar late_seconds: the longest such delay.
+    :ivar record_seconds: the further time for each record that a read gets from the disk.
     """
 
     sync_seconds: float = 0.002
@@ -48,6 +50,7 @@ class DiskQuality:
     cold: float = 0.0
     late: float = 0.0
     late_seconds: float = 0.4
+    record_seconds: float = 0.0
 
 
 class PowerLost(Exception):
@@ -63,6 +66,8 @@ class Disk:
     :ivar revoked: the file of revocations, likewise. It needs no space.
     :ivar trouble: while it is set, each commit raises it.
     :ivar cold: the share of lookups that need the disk.
+    :ivar record_seconds: as in `DiskQuality`.
+    :ivar records_read: how many the node has looked up or scanned outside its caches.
     :ivar stalled_until: no sync ends before this time.
     :ivar slow_seconds: the extra time for each commit.
     :ivar capacity_bytes: the size that it reports. A node that starts with 0 keeps no reserve.
@@ -76,6 +81,8 @@ class Disk:
         self.revoked: frozenset[str] = frozenset()
         self.trouble: StorageError | None = None
         self.cold = quality.cold
+        self.record_seconds = quality.record_seconds
+        self.records_read = self._records_charged = 0
         self.stalled_until = self.slow_seconds = 0.0
         self.capacity_bytes = self.foreign_bytes = 0
         self.counts: Counter[str] = Counter()
@@ -137,11 +144,13 @@ class Disk:
         return self.quality.read_seconds * (0.5 + self._random.random())
 
     def late_seconds(self) -> float:
-        """The time from the end of a read until its result arrives."""
-        if not self.quality.late or self._random.random() >= self.quality.late:
-            return 0.0
-        self.counts["late reads"] += 1
-        return self.quality.late_seconds * self._random.random()
+        """The time until the result of a read arrives. Only now are its records known."""
+        seconds = self.record_seconds * (self.records_read - self._records_charged)
+        self._records_charged = self.records_read
+        if self.quality.late and self._random.random() < self.quality.late:
+            self.counts["late reads"] += 1
+            seconds += self.quality.late_seconds * self._random.random()
+        return seconds
 
     def is_cold(self) -> bool:
         """Whether the next lookup needs the disk."""
@@ -227,12 +236,16 @@ class SimulatedEngine(MemoryEngine):
         """Sometimes the key is not in memory."""
         return NOT_CACHED if self._disk.is_cold() else super().get_cached(key)
 
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        self._disk.records_read += len(keys)
+        return super().get_many(keys)
+
     @contextmanager
     def view(self, *ends: bytes) -> Iterator[EngineView]:
         with super().view() as view:
             self.views += 1
             try:
-                yield view
+                yield _CountedView(view, self._disk)
             finally:
                 self.views -= 1
 
@@ -252,6 +265,24 @@ class SimulatedEngine(MemoryEngine):
     def reopen(self) -> None:
         """After this, all writes that could be read before are there."""
         self._disk.reopen()
+
+
+class _CountedView:
+    """An `EngineView` whose scans count the records that they read."""
+
+    def __init__(self, view: EngineView, disk: Disk) -> None:
+        self._view = view
+        self._disk = disk
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._view.get(key)
+
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for pair in self._view.scan(start, end, reverse):
+            self._disk.records_read += start.startswith(RECORD)
+            yield pair
 
 
 class SimulatedMarks(Watermarks):
@@ -312,13 +343,14 @@ class SimulatedWorker:
         self._host = host
         self._late_seconds = late_seconds
         self.takes_seconds = takes_seconds
-        self._waiting: list[tuple[Callable[[], Any], Deferred[Any]]] = []
+        self._waiting: list[tuple[Callable[[], Any], Deferred[Any], bool]] = []
         self.under_way: Callable[[], Any] | None = None
+        self.job_seconds = self._began_at = 0.0
 
     def do(self, job: Callable[[], Any]) -> Deferred[Any]:
         """Run *job* after all earlier ones."""
         done: Deferred[Any] = Deferred()
-        self._waiting.append((job, done))
+        self._waiting.append((job, done, True))
         if self.under_way is None:
             self._begin()
         return done
@@ -328,12 +360,14 @@ class SimulatedWorker:
         return succeed(None)
 
     def _begin(self) -> None:
-        job, done = self._waiting.pop(0)
-        self.under_way = job
-        self._host.network.clock.after(self.takes_seconds(), self._end, (job, done))
+        """A job that runs again reads on sequentially, which takes no time of its own."""
+        task, clock = self._waiting.pop(0), self._host.network.clock
+        self.under_way, _, is_first = task
+        self._began_at = clock.now
+        clock.after(self.takes_seconds() if is_first else 0.0, self._end, task)
 
-    def _end(self, task: tuple[Callable[[], Any], Deferred[Any]]) -> None:
-        job, done = task
+    def _end(self, task: tuple[Callable[[], Any], Deferred[Any], bool]) -> None:
+        job, done, _ = task
         if not self._host.is_alive:
             self._waiting.append(task)  # forever
             return
@@ -342,16 +376,23 @@ class SimulatedWorker:
         except Exception:
             result = Failure()
         if seconds := self._late_seconds():
-            self._host.network.clock.after(seconds, self._deliver, (done, result))
+            self._host.network.clock.after(seconds, self._deliver, (job, done, result))
         else:
-            self._deliver((done, result))
+            self._deliver((job, done, result))
 
-    def _deliver(self, outcome: tuple[Deferred[Any], Any]) -> None:
+    def _deliver(self, outcome: tuple[Callable[[], Any], Deferred[Any], Any]) -> None:
+        job, done, result = outcome
         self.under_way = None
+        if result is AGAIN:
+            self._waiting.append((job, done, False))
+            self._begin()
+            return
+        seconds = self._host.network.clock.now - self._began_at
         # The data is on disk even if the host dies. The reactor gets the result later.
-        self._host.run(lambda: self._tell(*outcome))
+        self._host.run(lambda: self._tell(done, result, seconds))
 
-    def _tell(self, done: Deferred[Any], result: Any) -> None:
+    def _tell(self, done: Deferred[Any], result: Any, seconds: float) -> None:
+        self.job_seconds = seconds
         done.callback(result)  # a `Failure` calls the errback
         if self.under_way is None and self._waiting:
             self._begin()

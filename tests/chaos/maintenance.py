@@ -1,9 +1,10 @@
 """Restarts three real nodes in turn under load, and replaces one, looking only at the probe.
 
-    python -m tests.chaos.maintenance [--groups one] [--mib 500] [--from 0.4.0]
+    python -m tests.chaos.maintenance [--groups one] [--mib 500] [--sessions N] [--from 0.4.0]
 
-While a node is away, so much is written that it needs a snapshot. The next node stops as soon as
-all pass the probe. The run exits with 1 if a call fails, or a lock or a write is lost.
+While a node is away, so much is written that it replays the log for long, or needs a snapshot.
+The next node stops as soon as all pass the probe.
+The run exits with 1 if a call fails, or a lock or a write is lost.
 ``--probe=/health/ready`` shows what happens with the probe for load balancers.
 """
 
@@ -70,6 +71,15 @@ def fill(kv, mib, prefix):
         kv.put_many({key: os.urandom((1 << 20) // VALUES_PER_MIB) for key in keys})
 
 
+def fill_sessions(kv, count):
+    def put(first):
+        numbers = range(first, min(count, first + 1000))
+        kv.put_many({f"session:{each}": os.urandom(200) for each in numbers}, ttl_seconds=86400)
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(put, range(0, count, 1000)))
+
+
 @contextmanager
 def load(kv, wrong):
     """Hold locks, and write and read, with the default timeout and TTL."""
@@ -106,12 +116,13 @@ def load(kv, wrong):
     print(f"{len(seconds)} pairs of put and get; the slowest took {max(seconds):.1f} s")
 
 
-def run(nodes, mib, twistd, wrong):
+def run(nodes, mib, sessions, twistd, wrong):
     for number in (1, 2, 3):
         nodes.launch(number, twistd=twistd)
     nodes.wait("bootstrap")
     with Client(nodes.peers) as kv, Client(nodes.peers) as bulk:
         fill(bulk.with_timeout(60), mib, "data:")
+        fill_sessions(bulk.with_timeout(60), sessions)
         with load(kv, wrong):
             # The last restart shows that the cluster can rely on the replacement.
             for number, is_lost in ((1, False), (2, False), (3, False), (1, True), (2, False)):
@@ -121,14 +132,16 @@ def run(nodes, mib, twistd, wrong):
                     shutil.rmtree(nodes.directory / f"node-{number}.kvtwist")
                 nodes.launch(number, *["--replace"] * is_lost)
                 nodes.wait(f"node-{number} {'replaced' if is_lost else 'restarted'}")
-        if (found := kv.with_timeout(60).count("data:")) != mib * VALUES_PER_MIB:
-            wrong.append(f"{found} of {mib * VALUES_PER_MIB} keys are left")
+        for prefix, wanted in (("data:", mib * VALUES_PER_MIB), ("session:", sessions)):
+            if (found := kv.with_timeout(60).count(prefix)) != wanted:
+                wrong.append(f"{found} of {wanted} keys are left")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--groups", choices=("each", "one", "auto"), default="each")
     parser.add_argument("--mib", type=int, default=500)
+    parser.add_argument("--sessions", type=int, default=0, help="further small keys with TTLs")
     parser.add_argument("--probe", default="/health/ready?caught-up")
     parser.add_argument(
         "--from",
@@ -141,7 +154,7 @@ def main():
     old = options.release and releases.command(releases.RELEASES[options.release], "twistd")
     nodes, wrong = Nodes(options.groups, options.probe), []
     try:
-        run(nodes, options.mib, old or TWISTD, wrong)
+        run(nodes, options.mib, options.sessions, old or TWISTD, wrong)
     except KvtwistError as error:
         wrong.append(repr(error))
     finally:

@@ -70,6 +70,13 @@ class BenchmarkTests(SynchronousTestCase):
         self.assertRegex(output, r"scans/s.*\n.*\n.*CPU of database, µs +[1-9]")
         self.assertRegex(output, r"seen to end, s +\d")
 
+    def test_a_reboot_and_a_lost_disk(self) -> None:
+        output = self.output_of(
+            "scale.py --reboot --only one --millions 0.001 --missed 100 --seconds 0.05"
+        )
+        self.assertRegex(output, r"catch-up, s +\d(.*\n){3}.*it writes, MB +\d")
+        self.assertRegex(output, r"full copy, s +\d")
+
     def test_the_process_pool_counts_the_cpu_of_grandchildren(self) -> None:
         """A job computes for 200 ms, and only the child of a guard does that."""
         output = self.output_of(

@@ -2,7 +2,10 @@
 
 import re
 
-RENAMES = ()
+RENAMES = (
+    # A piece now has eight times as many chunks.
+    (r'"_CHUNK_BYTES", 64', '"_CHUNK_BYTES", 8'),
+)
 """Pairs of a regular expression and its replacement."""
 
 

@@ -4,6 +4,7 @@
 
 Three clients first measure the capacity. The crowd then offers a multiple of it, while a bystander
 holds locks, a lease and a claim. Finally the load falls, and service must return.
+With --disk, nothing is cached, and the disks read only so many records a second.
 The exit code is 1 if a check fails.
 """
 
@@ -40,10 +41,15 @@ CALLS = {
     "get_many": lambda client, keys: client.get_many(keys),
     "put_many": lambda client, keys: client.put_many(dict.fromkeys(keys, VALUE)),
     "enqueue": lambda client, keys: client.queue(keys[0][-1:]).put(VALUE),
+    "add": lambda client, keys: client.add(keys[0], VALUE),
+    "scan": lambda client, keys: ensureDeferred(scan_some(client, keys[0])),
     "job": lambda client, keys: ensureDeferred(put_and_finish(client.queue(keys[0][-1:]))),
 }
 DRAWN = ("put", "get", "transaction", "enqueue", "job")
 """The other calls keep only about half their rate, so the check of goodput depends on the seed."""
+DRAWN_COLD = ("get", "add", "scan")
+DISK_RATE = 300.0
+DISK_USE_MIN = 0.8
 FEW_CLIENTS, CALLERS = 3, 64
 LAYOUTS = ("each", "one")
 LOCKS = 8
@@ -57,8 +63,14 @@ async def put_and_finish(queue):
         pass
 
 
+async def scan_some(client, key):
+    """Eleven keys."""
+    return [each async for each in client.scan(key[:5])]
+
+
 class Plan(NamedTuple):
     """:ivar slowness: of the nodes. Slow nodes need less load, and so less time to simulate.
+    :ivar disk: the records that each disk reads in a second; 0 if all is in memory.
     :ivar fault: hits a leader in the middle of the overload.
     """
 
@@ -71,13 +83,19 @@ class Plan(NamedTuple):
     seconds: float = 12.0
     slowness: float = 10.0
     fault: str = ""
+    disk: float = 0.0
 
 
 def draw(seed):
-    """A plan for each layout, with a random call and load."""
+    """Two plans for each layout, with a random call and load. The second has slow disks."""
     choice = Random(f"plans {seed}").choice
-    return [
+    plans = [
         Plan(seed, times=choice((2.0, 5.0)), call=choice(DRAWN), groups=each) for each in LAYOUTS
+    ]
+    cold = Plan(seed, slowness=1.0, disk=DISK_RATE)
+    return plans + [
+        cold._replace(times=choice((1.3, 5.0)), call=choice(DRAWN_COLD), groups=each)
+        for each in LAYOUTS
     ]
 
 
@@ -87,6 +105,7 @@ class Result(NamedTuple):
     :ivar goodput: in the second half of the overload.
     :ivar unknown_part: of the calls that began in the overload.
     :ivar late_failures: of calls that began a timeout or more after the overload.
+    :ivar disk_use: the records that the busiest disk has read in the second half, by its rate.
     """
 
     capacity: float
@@ -96,6 +115,7 @@ class Result(NamedTuple):
     lost_locks: int
     elections: int
     longest_iteration_seconds: float
+    disk_use: float = 0.0
 
     def failed_checks(self, plan):
         capacity = self.capacity * (2 / 3 if plan.fault else 1)
@@ -104,7 +124,8 @@ class Result(NamedTuple):
             "known outcomes": self.unknown_part < (0.05 if plan.fault else 0.01),
             "service returns": not self.late_failures,
             "locks are kept": not self.lost_locks,
-            "leaders stay": plan.fault or not self.elections,
+            "leaders stay": plan.fault or not self.elections or plan.disk,
+            "disk is used": not plan.disk or self.disk_use >= min(1, plan.times) * DISK_USE_MIN,
         }
         return [name for name, holds in checks.items() if not holds]
 
@@ -118,6 +139,7 @@ class Crowd:
         self._clock = self._network.clock
         self._ips = (f"10.1.{number // 250}.{number % 250 + 1}" for number in count())
         self._successes = 0
+        self._keys = KEYS[10:100] if plan.call in ("add", "scan") else KEYS
         self._key_count = 16 if plan.call.endswith("_many") else 2
 
     def run(self):
@@ -150,7 +172,10 @@ class Crowd:
             if plan.fault:
                 self._fail_a_leader(bystander)
                 self._offer(crowd, plan.times * capacity, half, during)
+            disks = self._cluster.disks.values()
+            before = [each.records_read for each in disks]
             goodput = self._offer(crowd, plan.times * capacity, half, during)
+            records = max(disk.records_read - n for disk, n in zip(disks, before, strict=True))
             self._offer(crowd, NORMAL_PART * capacity, TIMEOUT_SECONDS, Counter())
             self._offer(crowd, NORMAL_PART * capacity, half / 2, after)
             network.run(TIMEOUT_SECONDS + 0.2)
@@ -162,6 +187,7 @@ class Crowd:
                 len(losses),
                 self._terms() - terms,
                 max(each.longest_seconds for each in running),
+                records / half / plan.disk if plan.disk else 0.0,
             )
 
     def _hold(self, client):
@@ -178,6 +204,9 @@ class Crowd:
     def _set_slowness(self, running, slowness):
         for core in running:
             core.slowness = slowness
+        for number, disk in self._cluster.disks.items() if self._plan.disk else ():
+            self._cluster.go_cold(number)
+            disk.record_seconds = 1 / self._plan.disk if slowness else 0.0
 
     def _fail_a_leader(self, client):
         number = int(client._kv.runner.leaders.partitions[0].route.member[-1])
@@ -212,7 +241,7 @@ class Crowd:
             outcomes[OutcomeUnknown] += any(isinstance(each, OutcomeUnknown) for each in errors)
 
         outcomes["begun"] += 1
-        call = CALLS[self._plan.call](client, self._random.sample(KEYS, self._key_count))
+        call = CALLS[self._plan.call](client, self._random.sample(self._keys, self._key_count))
         return call.addCallbacks(done, failed)
 
     def _rate(self, seconds):
@@ -258,10 +287,12 @@ def main(arguments):
     for name in ("clients", "times", "partitions", "seconds", "slowness"):
         if not 0 < getattr(plan, name) < math.inf:
             parser.error(f"--{name} must be above 0")
+    if not 0 <= plan.disk < math.inf:
+        parser.error("--disk must be at least 0")
     be_silent()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
     plans = draw(plan.seed) if is_drawn else [plan]
-    with in_parallel(run, plans, len(plans)) as results:
+    with in_parallel(run, plans, len(LAYOUTS)) as results:
         return max(map(report, plans, results))
 
 

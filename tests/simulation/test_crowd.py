@@ -16,9 +16,18 @@ class CrowdTests(SynchronousTestCase):
         result = Crowd(plan).run()
         self.assertEqual(result.failed_checks(plan), [], result)
 
+    def test_disks_that_cannot_keep_up(self):
+        for call in ("get", "add", "scan"):
+            plan = Plan(clients=8, call=call, groups="one", seconds=6, slowness=1, disk=200)
+            result = Crowd(plan).run()
+            self.assertEqual(result.failed_checks(plan), [], result)
+
     def test_each_check_can_fail(self):
         self.assertEqual(Result(100, 50, 0.009, 0, 0, 0, 0).failed_checks(Plan()), [])
         self.assertEqual(len(Result(100, 49, 0.01, 1, 1, 1, 0).failed_checks(Plan())), 5)
+        for use, failed in ((0.8, []), (0.79, ["disk is used"])):
+            result = Result(100, 50, 0, 0, 0, 0, 0, use)
+            self.assertEqual(result.failed_checks(Plan(disk=300)), failed)
 
 
 class DeterminismTests(SynchronousTestCase):

@@ -9,7 +9,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.storage.worker import Thread
+from kvtwist.storage.worker import AGAIN, Thread
 
 
 class Reactor:
@@ -35,6 +35,24 @@ class ThreadTests(SynchronousTestCase):
         stopped = self.thread.stop()
         self.reactor.make_one()
         self.successResultOf(stopped)
+
+    def test_a_job_that_runs_again_lets_others_pass(self) -> None:
+        """It also ends before the thread stops."""
+        order: list[str] = []
+        may_begin = threading.Event()
+
+        def long_job() -> object:
+            may_begin.wait(10)
+            order.append("step")
+            return AGAIN if order.count("step") < 3 else "end"
+
+        long, short = self.thread.do(long_job), self.thread.do(lambda: order.append("short"))
+        stopped = self.thread.stop()
+        may_begin.set()
+        for _ in range(3):
+            self.reactor.make_one()
+        self.assertEqual(order, ["step", "short", "step", "step"])
+        self.assertEqual([*map(self.successResultOf, (long, short, stopped))], ["end", None, None])
 
     def test_jobs_are_done_elsewhere(self) -> None:
         """Jobs run on another thread."""

@@ -183,7 +183,7 @@ class CommandTests(SynchronousTestCase):
                 "Gossip": [
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
                     "fixed_ms", "is_ready", "sealed", "lagging", "spread_bytes", "cpu_share",
-                    "wants_shares", "is_starved",
+                    "wants_shares", "is_starved", "record_us", "matches",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],
@@ -296,6 +296,7 @@ class CommandTests(SynchronousTestCase):
                     "rolled_back?", "diverged?", "clones?", "in_doubt?", "sync_ms?", "is_slow?",
                     "free_bytes?", "free_bytes_min?", "syncs?", "not_ready?", "distant?",
                     "disk_unknown?", "is_overloaded?", "starved?", "expiring_certificates?",
+                    "is_disk_overloaded?", "slow_record_us?", "spread_bytes?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],

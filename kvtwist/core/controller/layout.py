@@ -52,10 +52,10 @@ RETRY_SECONDS = 5.0
 RETRY_SECONDS_MAX = 300.0
 """The pause after a cancelled switch doubles from the one to the other."""
 SPREAD_BYTES = 64 << 20
-SHARE_BYTES = 32 << 20
+"""By default, `AUTO` gives up a shared log above so much data. At the default rate, a copy of
+everything takes 4 s, which a lock survives."""
 SHARE_AFTER_SECONDS = 600.0
-"""`AUTO` gives up a shared log above `SPREAD_BYTES`. It takes one again when the cluster has been
-small for so long. At the default rate, a copy of everything takes 4 s, which a lock survives."""
+"""`AUTO` shares a log again when the cluster has been under `share_bytes` for so long."""
 FIRST_SPREAD_BYTES = 1 << 30
 """The limit of release 0.4.0, whose members do not report theirs."""
 _KEY_BYTES = 64
@@ -66,14 +66,29 @@ def counted_bytes(data_bytes: int, key_count: int) -> int:
     return data_bytes + _KEY_BYTES * key_count
 
 
+def spread_bytes(limits_bytes: Iterable[int]) -> int:
+    """Above so much data, `AUTO` gives up a shared log.
+
+    :param limits_bytes: those of the members. The highest counts. Otherwise each change of the
+        controller during an upgrade would switch the layout back or forth.
+    """
+    return max(limits_bytes, default=SPREAD_BYTES)
+
+
+def share_bytes(limits_bytes: Iterable[int]) -> int:
+    """Under so much data, `AUTO` shares a log again.
+
+    It is half of the lowest limit, so one member's higher limit causes no switch.
+    """
+    return min(limits_bytes, default=SPREAD_BYTES) // 2
+
+
 def is_small(topology: Topology, data_bytes: int, limits_bytes: Iterable[int] = ()) -> bool:
     """Whether `AUTO` wants one log: each member has all data, and they are few.
 
     :param data_bytes: the `counted_bytes` of any member.
-    :param limits_bytes: the `SPREAD_BYTES` of the other members. The highest counts. Otherwise each
-        change of the controller during an upgrade would switch the layout back or forth.
     """
-    limit = max([SPREAD_BYTES, *limits_bytes]) if topology.is_shared else SHARE_BYTES
+    limit = (spread_bytes if topology.is_shared else share_bytes)(limits_bytes)
     return len(topology.members) <= topology.replicas_wanted and data_bytes <= limit
 
 

@@ -42,7 +42,8 @@ class DiskJudge:
     :ivar is_very_slow: whether it is slow, and has stayed over `VERY_SLOW_MS`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, slow_after_seconds: float = SLOW_AFTER_SECONDS) -> None:
+        self._slow_after_seconds = slow_after_seconds
         self.sync_ms = 0
         self.is_slow = self.is_very_slow = False
         self._very_slow_at = 0.0
@@ -74,7 +75,7 @@ class DiskJudge:
         else:
             limit_ms += max(0, commit_bytes - USUAL_COMMIT_BYTES) // BYTES_PER_MS_MIN
             limit_ms += LAG_FACTOR * lag_ms
-            is_changing, seconds = self.sync_ms >= limit_ms, SLOW_AFTER_SECONDS
+            is_changing, seconds = self.sync_ms >= limit_ms, self._slow_after_seconds
         if not is_changing:
             self._changing_since = None
         elif self._changing_since is None:

@@ -85,10 +85,12 @@ def begin_round(state: State, leading: Leading) -> None:
 
 def last_responders(state: State, leading: Leading) -> Sequence[int]:
     """The voters that have answered the latest rounds, just enough for a majority with this
-    replica. So the next round leaves out voters that do not answer."""
+    replica. So the next round leaves out voters that do not answer. Among equals, those that
+    have caught up come first, because a replay keeps a node busy."""
     voters = state.log.configuration.voters
     others = [voter for voter in voters if voter != state.replica]
-    others.sort(key=lambda voter: -leading.progress[voter].round)
+    progress, caught_up_index = leading.progress, leading.caught_up_index
+    others.sort(key=lambda each: (-progress[each].round, progress[each].match < caught_up_index))
     needed = majority(len(voters)) - (len(others) < len(voters))
     return others[:needed]
 

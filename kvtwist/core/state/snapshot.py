@@ -123,8 +123,7 @@ class Snapshot:
             yield data
         for key, record in view.records:
             value = record[0]
-            yield _LENGTHS.pack(len(key), HEADER_BYTES + len(value)) + key
-            yield encode_header(record)
+            yield _LENGTHS.pack(len(key), HEADER_BYTES + len(value)) + key + encode_header(record)
             yield value
 
 

@@ -10,7 +10,7 @@ from kvtwist.core.cluster.groups import AUTO, EACH, ONE
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.controller import layout
 from kvtwist.core.controller.blockers import too_slow
-from kvtwist.core.controller.layout import SHARE_AFTER_SECONDS, SHARE_BYTES
+from kvtwist.core.controller.layout import SHARE_AFTER_SECONDS
 from kvtwist.core.status.health import NEW, Verdict
 from kvtwist.core.status.low_disks import low_disks
 from kvtwist.core.status.slow_members import slow_members, starved_members
@@ -32,7 +32,15 @@ def _has_spares(partition_map: PartitionMap) -> bool:
     return len(partition_map.members) > partition_map.settings.replicas
 
 
-def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
+def _limits_bytes(answers: Mapping[str, Mapping[str, Any]]) -> list[int]:
+    """Members up to 0.8.0 send none."""
+    return [each.get("spread_bytes") or layout.SPREAD_BYTES for each in answers.values()]
+
+
+def with_layout(
+    summary: Summary, partition_map: PartitionMap, answers: Mapping[str, Mapping[str, Any]]
+) -> Summary:
+    """:param answers: the status of each member."""
     settings, has_spares = partition_map.settings, _has_spares(partition_map)
     if partition_map.is_shared:
         more = f"All {settings.partitions} partitions share one Raft log, so one node leads them."
@@ -41,7 +49,7 @@ def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
     elif partition_map.groups == AUTO and settings.partitions > 1 and not has_spares:
         more = (
             f"With groups auto, they share one Raft log after {SHARE_AFTER_SECONDS / 60:g} minutes "
-            f"under {SHARE_BYTES >> 20} MiB."
+            f"under {layout.share_bytes(_limits_bytes(answers)) >> 20:,} MiB."
         )
     else:
         return summary
@@ -61,7 +69,7 @@ def layout_notes(
     """
     wanted, is_shared = partition_map.groups, partition_map.is_shared
     size_bytes = layout.counted_bytes(data_bytes, sum(each.key_count for each in verdicts))
-    is_large = wanted == AUTO and size_bytes > layout.SPREAD_BYTES
+    is_large = wanted == AUTO and size_bytes > layout.spread_bytes(_limits_bytes(answers))
     has_grown = wanted == AUTO and _has_spares(partition_map)
     is_due = (wanted == EACH or has_grown or is_large) if is_shared else wanted == ONE
     if not is_due or partition_map.settings.partitions == 1:

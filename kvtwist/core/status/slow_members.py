@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from kvtwist.core.status.summary import Summary
-from kvtwist.core.words import duration, names
+from kvtwist.core.words import duration, names, read_rate
 
 _OTHERS_LEAD = "Other members lead. If one of them fails, writes may be slow."
 
@@ -53,8 +53,15 @@ def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:
     return Summary("warn", text, f"A lack of CPU looks the same. {_OTHERS_LEAD}")
 
 
-def slow_member_notes(slow: Mapping[str, int]) -> Iterator[str]:
-    for name, sync_ms in slow.items():
+def slow_member_notes(answers: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    for answer in filter(has_slow_disk, answers):
+        name, sync_ms = answer["name"], answer.get("sync_ms")
+        if record_us := answer.get("slow_record_us"):
+            yield (
+                f"the disk of {name} reads only {read_rate(record_us)}, which was too slow for its "
+                "requests: give it a faster disk, or more memory for the page cache"
+            )
+            continue
         how = f"take {duration(sync_ms / 1000)}" if sync_ms else "were slow, and are fast now"
         yield (
             f"the syncs of {name} {how}: it leads again when they have been as fast as those of "

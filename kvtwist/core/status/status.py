@@ -17,6 +17,7 @@ from kvtwist.core.cluster.groups import meta_voters
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import ACTIVE, Member
+from kvtwist.core.events import CPU, DISK
 from kvtwist.core.status.clocks import Skew, with_skews
 from kvtwist.core.status.conflicts import (
     abstentions,
@@ -190,10 +191,13 @@ class ClusterStatus:
         clocks = (Unchecked(name, "clock", why) for name, why in self.unread_clocks.items())
         return [*unchecked_disks(self.by_name()), *sorted(clocks)]
 
-    def overloaded(self) -> list[str]:
-        """Return the nodes that have just refused requests for lack of CPU time."""
-        answers = self._of_cluster().values()
-        return sorted({each["name"] for each in answers if each.get("is_overloaded")})
+    def overloaded(self) -> dict[str, str]:
+        """Return the nodes that have just refused requests, each with what it lacks."""
+        return {
+            each["name"]: DISK if each.get("is_disk_overloaded") else CPU
+            for each in self._of_cluster().values()
+            if each.get("is_overloaded")
+        }
 
     def lacks_room(self, verdicts: Sequence[Verdict]) -> bool:
         """Whether any of these partitions refuses new values, to keep the reserves of disks."""
@@ -373,7 +377,8 @@ class ClusterStatus:
         )
         summary = with_slow_members(summary, slow_members(self.by_name().values()))
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
-        summary = with_layout(with_doubts(summary, self.doubts()), self.partition_map)
+        summary = with_doubts(summary, self.doubts())
+        summary = with_layout(summary, self.partition_map, self.by_name())
         summary = with_unchecked(with_skews(summary, self.skews), self.unchecked())
         summary = with_starved_members(summary, starved_members(self.by_name().values()))
         return with_overload(summary, self.overloaded())
@@ -405,7 +410,7 @@ class ClusterStatus:
             *map(str, self.doubts()),
             *map(str, self.skews),
             *map(str, self.unchecked()),
-            *slow_member_notes(slow_members(self.by_name().values())),
+            *slow_member_notes(self.by_name().values()),
             *starved_member_notes(starved),
             *low_disk_notes(low_disks(self.by_name())),
             *notes(self.partition_map, stopped, groups, old_copies),

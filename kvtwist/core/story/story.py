@@ -146,6 +146,8 @@ class Story:
         speed = "slow" if event.fields["is_slow"] else "fast"
         change = self._episodes.grow(DiskSpeedChange(event.at_seconds, event.node, speed))
         change.sync_seconds = event.fields["sync_ms"] / 1000
+        record_us = event.fields.get("record_us")
+        change.record_us = record_us if isinstance(record_us, int) else 0
 
     def _cpu_share(self, event: Event) -> None:
         state = "starved" if event.fields["is_starved"] else "ok"

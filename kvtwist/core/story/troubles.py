@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from kvtwist.core.events import CPU, DISK, OVERLOAD_REASONS
 from kvtwist.core.story.episodes import Episode
-from kvtwist.core.words import duration, names, partitions, size
+from kvtwist.core.words import duration, names, partitions, read_rate, size
 
 REASON_CHARACTERS_MAX: Final = 300
 
@@ -105,6 +106,7 @@ class DiskSpeedChange(Episode):
     def __init__(self, at_seconds: float, *subject: str) -> None:
         super().__init__(at_seconds, *subject)
         self.sync_seconds = 0.0
+        self.record_us = 0
         self.kind = "disk slow" if subject[1] == "slow" else "disk ok"
         self.level = "good" if self.kind == "disk ok" else "warn"
 
@@ -112,6 +114,8 @@ class DiskSpeedChange(Episode):
         node, speed = self.subject
         if speed == "fast":
             return f"{node} may lead again: its disk is as fast as the others."
+        if self.record_us:
+            return f"{node} gives up leadership: its disk reads only {read_rate(self.record_us)}."
         return f"{node} gives up leadership: its syncs take {duration(self.sync_seconds)}."
 
 
@@ -238,7 +242,10 @@ class RefusedEpisode(_Counted):
 
     def text(self) -> str:
         node, limit = self.subject
-        if limit == "cpu":
+        if limit == DISK:
+            why = OVERLOAD_REASONS[DISK]
+            return f"{node} has refused {self.count:,} requests, {why}: see kvcli top."
+        if limit == CPU:
             return f"{node} is overloaded, and has refused {self.count:,} requests: see kvcli top."
         return f"{node} has refused {self.count:,} requests or connections: over {limit}."
 

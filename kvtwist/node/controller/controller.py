@@ -50,6 +50,7 @@ class Controller:
     :param on_fatal_error: called when the node cannot go on.
     :param seconds: a monotonic clock.
     :param first_layout: for a cluster that this node bootstraps.
+    :param spread_bytes: this node's limit for the data of a shared log.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Controller:
         on_fatal_error: Callable[[KvtwistError], None],
         seconds: Callable[[], float],
         first_layout: str,
+        spread_bytes: int,
     ) -> None:
         self._cluster = cluster
         self._store = storage.store
@@ -79,6 +81,7 @@ class Controller:
         # So many more ticks the cluster counts as new, if this node is about to bootstrap it.
         self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
         self._first_layout = "" if first_layout == EACH else first_layout
+        self._spread_bytes = spread_bytes
         self._blockers = Blockers()
         self._seconds = seconds
         self._is_running = False
@@ -158,9 +161,10 @@ class Controller:
             self._host.compare_disks(self._cluster.founded(), disks, number)
             self._host.balance_leaders(self._reconfiguration.changing)
             self._host.note_stalls(number)
-            self._sealing.look(
-                each.spread_bytes or layout.FIRST_SPREAD_BYTES for _, each in reports
-            )
+            told = [match for _, each in reports for match in each.matches]
+            self._gossip.matches = self._host.exchange_matches(told)
+            limits = [each.spread_bytes or layout.FIRST_SPREAD_BYTES for _, each in reports]
+            self._sealing.look([self._spread_bytes, *limits])
         if is_looking:
             self._gossip.report(self._report())
         self._reconfiguration.tick()
@@ -176,7 +180,7 @@ class Controller:
             sealing.is_ready,
             sealing.sealed,
             sealing.lagging,
-            layout.SPREAD_BYTES,
+            self._spread_bytes,
             self._host.cpu.report,
         )
 

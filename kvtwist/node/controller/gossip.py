@@ -34,6 +34,7 @@ from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.replication.disk_speeds import DiskSpeed
+from kvtwist.node.replication.log.compaction import Match
 from kvtwist.wire.codecs.swim_codec import MESSAGES_MAX, read_swim, write_swim
 from kvtwist.wire.commands import Gossip, ReadTopology
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
@@ -42,6 +43,8 @@ from kvtwist.wire.connection.link import Link
 QUIET_ROUNDS_MAX: Final = 3
 """After so many rounds without a `Gossip` from any member, a node asks for the map."""
 ANSWER_TIMEOUT_SECONDS: Final = 5.0
+MATCHES_MAX: Final = 1 << 14
+"""Enough for a node that leads 4,096 groups of three."""
 _NUMBER_END: Final = 1 << 61
 """No log gets so far. One that began there would overflow."""
 
@@ -60,6 +63,7 @@ class Report(NamedTuple):
     lagging: tuple[int, ...] = ()
     spread_bytes: int | None = None
     cpu: CpuReport = CpuReport()
+    matches: tuple[Match, ...] = ()
 
 
 class MapGossip:
@@ -70,6 +74,7 @@ class MapGossip:
     :param on_liveness: called with the name of a member, and with its SWIM messages.
 
     :ivar reports: what each other member has reported last.
+    :ivar matches: of this node's leaders. They change all the time, and wait for the next `Gossip`.
     """
 
     def __init__(
@@ -83,6 +88,7 @@ class MapGossip:
         self._own_report = Report()
         self._quiet_rounds = 0
         self.reports: dict[str, Report] = {}
+        self.matches: Sequence[Match] = ()
         self._cluster = cluster
         self._peers = peers
         self._follow = follow
@@ -150,6 +156,7 @@ class MapGossip:
             "sync_ms": report.disk and report.disk.sync_ms,
             "is_slow": (report.disk and report.disk.is_slow) or None,
             "fixed_ms": (report.disk and report.disk.fixed_ms) or None,
+            "record_us": (report.disk and report.disk.record_us) or None,
             "is_ready": report.is_ready or None,
             "sealed": report.sealed and astuple(report.sealed),
             "lagging": report.lagging or None,
@@ -157,6 +164,7 @@ class MapGossip:
             "cpu_share": report.cpu.share,
             "wants_shares": report.cpu.wants_shares or None,
             "is_starved": report.cpu.is_starved or None,
+            "matches": [number for each in self.matches[:MATCHES_MAX] for number in each] or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -218,7 +226,8 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     report is never larger than the map.
     """
     sync_ms, fixed_ms = arguments["sync_ms"], arguments["fixed_ms"] or 0
-    disk = None if sync_ms is None else DiskSpeed(sync_ms, bool(arguments["is_slow"]), fixed_ms)
+    is_slow, record_us = bool(arguments["is_slow"]), arguments.get("record_us") or 0
+    disk = None if sync_ms is None else DiskSpeed(sync_ms, is_slow, fixed_ms, record_us)
     told = arguments.get("sealed") or ()
     sealed = Sealed(*told) if len(told) == 3 and max(told) < _NUMBER_END else None
     shared = topology.groups[SHARED]
@@ -235,6 +244,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
             bool(arguments.get("wants_shares")),
             bool(arguments.get("is_starved")),
         ),
+        matches=_checked_matches(name, arguments.get("matches") or (), topology),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves
@@ -252,3 +262,12 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     return own._replace(
         reached=tuple(sorted(reached)), voters=tuple(sorted(voters)), stopped=tuple(sorted(stopped))
     )
+
+
+def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:
+    found = {}
+    for match in map(Match, numbers[::3], numbers[1::3], numbers[2::3]):
+        row = topology.groups.get(match.group)
+        if row is not None and row.replica_of(name) is not None and row.has_replica(match.replica):
+            found[match.group, match.replica] = match
+    return tuple(found.values())

@@ -11,7 +11,6 @@ from twisted.logger import Logger
 from kvtwist.core.cluster.groups import EACH, META, ONE
 from kvtwist.core.controller.layout import (
     SHARE_AFTER_SECONDS,
-    counted_bytes,
     is_small,
     is_spreading,
 )
@@ -110,14 +109,14 @@ class Sealing:
     def look(self, limits_bytes: Iterable[int]) -> None:
         """Called regularly.
 
-        :param limits_bytes: as for `is_small`.
+        :param limits_bytes: of all members, as for `is_small`.
         """
         host = self._host
         before, self._layout = self._layout, host.topology.layout
         if not self._layout:
             return
         replicas = [each for id, each in host.replicas.all().items() if id != META]
-        size_bytes = sum(counted_bytes(each.data_bytes, each.key_count) for each in replicas)
+        size_bytes = sum(each.counted_bytes() for each in replicas)
         if not is_small(host.topology, size_bytes, limits_bytes):
             self._small_tick = None
         elif before not in (None, self._layout):  # people have just asked, so there is no wait

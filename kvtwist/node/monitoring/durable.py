@@ -67,6 +67,7 @@ class DurableReports:
             **self._host.node_status()._asdict(),
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
+            "slow_record_us": self._host.disk_speeds.slow_record_us or None,
             "starved": [{"name": name, "share": starved[name]} for name in sorted(starved)] or None,
             "distant": sorted(self._host.leader_balancer.distant) or None,
         }
@@ -95,7 +96,7 @@ class DurableReports:
         meaning = "Latency of disk syncs; each covers a batch of log entries."
         yield Metric("kvtwist_sync_seconds", HISTOGRAM, meaning, {(): self._store.syncs})
         meaning = (
-            "1 while the node gives up leadership, because its syncs are much slower than others'."
+            "1 while the node gives up leadership, because its disk is much slower than others'."
         )
         yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.is_disk_slow))
         meaning = "1 while the node gives up leadership, because others get much more CPU time."

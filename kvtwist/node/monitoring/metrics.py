@@ -46,6 +46,7 @@ _COUNTED: Final = (
     ("refused", "connections_max"),
     ("refused", "connections_per_address_max"),
     ("refused", "cpu"),
+    ("refused", "disk"),
     ("refused", "requests_in_flight_max"),
     ("refused", "request_bytes_in_flight_max"),
 )

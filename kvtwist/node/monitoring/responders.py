@@ -140,6 +140,7 @@ class StatusResponders:
             "rolled_back": self._cluster.rolled_back or None,
             "not_ready": self._trouble() or None,
             "is_overloaded": self._events.is_overloaded or None,
+            "is_disk_overloaded": self._events.is_disk_overloaded or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._tallies.status(),
             **self._reports.status(),

@@ -39,6 +39,10 @@ class SubmittedRequest(Protocol):
     def key(self) -> bytes: ...
 
     @property
+    def is_wanted(self) -> bool:
+        """Whether its caller still waits."""
+
+    @property
     def deadline(self) -> float:
         """On the clock of the time limits."""
 
@@ -78,6 +82,10 @@ class ReadCallback(Protocol):
 
     @property
     def is_stale(self) -> bool: ...
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether its caller still waits. If not, there may be no callback."""
 
     def found(self, record: FoundRecord | None) -> None:
         """``None`` if there is no such key, or it has expired."""

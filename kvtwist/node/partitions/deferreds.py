@@ -28,6 +28,10 @@ class DeferredReader(Deferred["FoundRecord | None"]):
         self.key = key
         self.is_stale = is_stale
 
+    @property
+    def is_wanted(self) -> bool:
+        return not self.called
+
     def found(self, record: FoundRecord | None) -> None:
         self.callback(record)
 

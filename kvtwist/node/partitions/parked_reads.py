@@ -95,6 +95,10 @@ class WaitingRead(Deferred["FoundRecord | None"]):
         self.version = version
         self.parked = parked
 
+    @property
+    def is_wanted(self) -> bool:
+        return not self.called
+
     def found(self, record: FoundRecord | None) -> None:
         if self.called:
             return  # it was cancelled

@@ -6,8 +6,9 @@ be called soon (S5).
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import ExitStack
+from itertools import islice
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -15,12 +16,12 @@ from twisted.python.failure import Failure
 from kvtwist.errors import StorageError, Unavailable
 from kvtwist.storage.engine import Engine, EngineView
 from kvtwist.storage.group_snapshots import END_OF_PARTITION, framed
-from kvtwist.storage.snapshots import read_snapshot, snapshot_ends
+from kvtwist.storage.snapshots import STEP_BYTES, read_snapshot, snapshot_ends
 from kvtwist.storage.states import load_header, load_transactions
 from kvtwist.storage.store import Store
 
-_CHUNK_BYTES = 128 << 10
-_CHUNKS_PER_PIECE = 4
+_CHUNK_BYTES = STEP_BYTES
+_CHUNKS_PER_PIECE = 32
 _RECORD_BYTES = 24
 """About what a record takes in a snapshot besides its key and value."""
 PIECE_BYTES_MAX = _CHUNK_BYTES * _CHUNKS_PER_PIECE
@@ -65,7 +66,8 @@ class PartitionReader:
         self.now_ms = 0
         self._ids = ids
         self._view: EngineView | None = view
-        self._pieces: Generator[tuple[bytes, bool], None, None] | None = self._read(view)
+        self._chunks: Generator[bytes, None, None] | None = self._read(view)
+        self._is_reading = self._is_closing = False
 
     def latest(self) -> Deferred[int]:
         """`kvtwist.core.state.transactions.Transactions.latest`. Ask before the first piece."""
@@ -75,7 +77,7 @@ class PartitionReader:
         assert self._view is not None, "it is closed"
         return load_transactions(self._view, self._ids[0], self.header).latest
 
-    def _chunks(self, view: EngineView) -> Iterator[bytes]:
+    def _read(self, view: EngineView) -> Generator[bytes, None, None]:
         for at, id in enumerate(self._ids):
             snapshot = read_snapshot(view, id, for_backup=self._for_backup, now_ms=self.now_ms)
             assert snapshot is not None, "its header was there"
@@ -86,41 +88,40 @@ class PartitionReader:
             if not is_last:
                 yield END_OF_PARTITION
 
-    def _read(self, view: EngineView) -> Generator[tuple[bytes, bool], None, None]:
-        gathered = []
-        for chunk in self._chunks(view):
-            gathered.append(chunk)
-            if len(gathered) == _CHUNKS_PER_PIECE:
-                yield b"".join(gathered), False
-                gathered = []
-        yield b"".join(gathered), True
-
     def read(self) -> Deferred[tuple[bytes, bool]]:
         """The next piece, and whether it is the last. Only one piece can be read at a time.
 
         Fails with `StorageError` when the disk fails or its data is damaged.
         """
-        return self._store.read(lambda _: self._next())
+        assert self._chunks is not None and not self._is_closing, "it is closed"
+        self._is_reading = True
+        reading = self._store.read_in_steps(islice(self._chunks, _CHUNKS_PER_PIECE))
+        return reading.addBoth(self._was_read)
 
-    def _next(self) -> tuple[bytes, bool]:
-        assert self._pieces is not None, "it is closed"
-        return next(self._pieces)
+    def _was_read(self, chunks: list[bytes] | Failure) -> tuple[bytes, bool] | Failure:
+        self._is_reading = False
+        if self._is_closing:
+            self.close()
+        if isinstance(chunks, Failure):
+            return chunks
+        return b"".join(chunks), len(chunks) < _CHUNKS_PER_PIECE
 
     def close(self) -> None:
         """Close the view, after the piece that is being read."""
-        closed = self._store.read(lambda _: self._close())
-        closed.addErrback(self._drop)
+        self._is_closing = True
+        if not self._is_reading:
+            self._store.read(lambda _: self._close()).addErrback(self._drop)
 
     def _drop(self, failure: Failure) -> None:
         """The store is closed, and accepts no more jobs. It may still be busy with the last one."""
         failure.trap(StorageError)
-        self._pieces = self._view = None
+        self._chunks = self._view = None
 
     def _close(self) -> None:
         """Drop all references to the view. The engine frees it when there are none."""
-        pieces, self._pieces, self._view = self._pieces, None, None
-        if pieces is not None:
-            pieces.close()
+        chunks, self._chunks, self._view = self._chunks, None, None
+        if chunks is not None:
+            chunks.close()
         self._views.close()
 
 

@@ -10,6 +10,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.python.failure import Failure
 
+from kvtwist.core.events import CPU
 from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal
 from kvtwist.errors import HelloRefused
 from kvtwist.node.events import NodeEvents
@@ -50,7 +51,7 @@ class Server(Factory):
 
     :param responders: by the kind of the caller.
     :param tls: the certificate of the node, if it has one.
-    :param is_engine_full: as for `AdmissionControl`.
+    :param is_engine_full: as for `AdmissionControl`, like *engine_limit*.
     :param on_lost: gets the certificate of each connection that has closed.
     """
 
@@ -70,6 +71,7 @@ class Server(Factory):
         wall_seconds: Callable[[], float],
         tls: Tls | None = None,
         is_engine_full: Callable[[], bool] = bool,
+        engine_limit: str = CPU,
         on_lost: Callable[[Certificate | None], None] = lambda _: None,
     ) -> None:
         self._tls = tls
@@ -94,6 +96,7 @@ class Server(Factory):
             self._run_queue,
             self._announce_busy,
             is_engine_full,
+            engine_limit,
         )
         self._sweeping = LoopingCall(self._sweep)
         self._sweeping.clock = reactor

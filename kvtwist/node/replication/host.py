@@ -36,6 +36,7 @@ from kvtwist.node.replication.driving.multiraft import MultiRaft
 from kvtwist.node.replication.driving.recovery import ReplicaRecovery
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
+from kvtwist.node.replication.log.compaction import HeldLogs, Match
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.room import Room
 from kvtwist.node.replication.serving.partition import Partition
@@ -134,6 +135,7 @@ class ReplicaHost:
             self._tick,
             events,
         )
+        self._held_logs = HeldLogs()
         self._stalls = Stalls()
         self._was_low = False
         self._sealed = 0, 0.0  # the seal of the map, and since when
@@ -377,6 +379,20 @@ class ReplicaHost:
         shares = {name: each for name, each in self.cpu.starved_others.items() if name not in dead}
         return shares | ({self._name: self.cpu.report.share} if self.cpu.is_starved else {})
 
+    def exchange_matches(self, told: Iterable[Match]) -> tuple[Match, ...]:
+        """Note how far the voters are by the word of other leaders, and return what the leaders
+        here know. So all replicas keep the entries that an absent voter needs."""
+        for match in told:
+            if (replica := self.replicas.all().get(match.group)) is not None:
+                replica.note_match(match.replica, match.last_index)
+        return tuple(
+            [
+                Match(group.id, id, index)
+                for group, replica in self.led_groups()
+                for id, index in replica.matches().items()
+            ]
+        )
+
     def note_stalls(self, tick: int) -> None:
         self._stalls.look(tick, self.led_groups())
 
@@ -516,7 +532,7 @@ class ReplicaHost:
             on_change,
             self._send,
             self._snapshot_sender.request,
-            self.replicas.catch_up_logs_bytes,
+            self._held_logs,
             partial(self._refusal, id),
         )
         if id != META:

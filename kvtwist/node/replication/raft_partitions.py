@@ -9,7 +9,7 @@ confirmed the leader, so it sees all earlier writes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final
@@ -45,6 +45,8 @@ from kvtwist.node.replication.serving.range_reads import (
 )
 from kvtwist.storage.store import Store, StoreCondition
 
+DISK_QUEUE_SECONDS: Final = 0.15
+"""A saturated disk gets so much work at a time."""
 _OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum
 
 
@@ -65,6 +67,33 @@ class RaftPartitions:
         self._store = store
         self._transport = transport
         self._pages = PageReader(reactor, store)
+
+    def is_disk_behind(self) -> bool:
+        """Whether the disk is saturated, and has enough to read for the requests that have begun.
+
+        Then further requests wait for admission, where they take turns and can be refused. What
+        followers read does not count, because admission cannot limit that.
+        """
+        load = self._store.read_load
+        if not load.is_saturated:
+            return False
+        room = DISK_QUEUE_SECONDS / load.record_seconds
+        for records in self._expected_records():
+            room -= records
+            if room <= 0:
+                return True
+        return False
+
+    def _expected_records(self) -> Iterator[float]:
+        for reads in self._pages.waiting():
+            for read in reads:
+                yield read.expected_records
+        for replica in self.replicas.all().values():
+            if replica.leads:
+                yield len(replica.log.proposals.waiting) + len(replica.applier.unread())
+            for callbacks in replica.log.rounds.waiting():
+                for each in callbacks:
+                    yield each.expected_records if isinstance(each, PageRead) else each.is_wanted
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""

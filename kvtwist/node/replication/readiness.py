@@ -70,6 +70,9 @@ class Readiness:
         for id in host.groups_in_copy():
             if id in host.groups and self._is_voter(host.groups[id]):
                 return "it receives a snapshot"
+        for id, replica in host.replicas.all().items():
+            if replica.is_replaying and self._is_voter(host.groups[id]):
+                return "it replays the writes that it has missed"
         return host.trouble()
 
     def _is_voter(self, row: Group) -> bool:

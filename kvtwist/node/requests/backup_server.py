@@ -24,6 +24,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.errors import (
+    KvtwistError,
     NotLeader,
     Overloaded,
     Refused,
@@ -77,7 +78,8 @@ class _Backup:
 
     :ivar counts_as: the id of its pin, or its own.
     :ivar next_piece: the number of the next piece.
-    :ivar is_reading: whether a piece is being read.
+    :ivar is_reading: whether the client waits for a piece.
+    :ivar ahead: the next piece, which is read while the client stores the last one.
     :ivar idle_timer: closes the backup if the client asks for nothing more.
     """
 
@@ -88,6 +90,7 @@ class _Backup:
     counts_as: int
     next_piece: int = 0
     is_reading: bool = False
+    ahead: Deferred[tuple[bytes, bool]] | None = None
     idle_timer: Any = None
 
 
@@ -285,7 +288,8 @@ class BackupServer:
             )
         backup.is_reading = True
         backup.idle_timer.cancel()
-        return backup.reader.read().addBoth(self._was_read, backup)
+        reading, backup.ahead = backup.ahead or backup.reader.read(), None
+        return reading.addBoth(self._was_read, backup)
 
     def _was_read(self, result: tuple[bytes, bool] | Failure, backup: _Backup) -> Arguments:
         backup.is_reading = False
@@ -299,6 +303,7 @@ class BackupServer:
             self._end(backup)
         elif backup.id in self._open:
             self._start_idle_timer(backup)
+            backup.ahead = backup.reader.read()
         return {"piece": piece, "last": last}
 
     def _close(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -350,6 +355,8 @@ class BackupServer:
             return
         if backup.idle_timer.active():
             backup.idle_timer.cancel()
+        if backup.ahead is not None:
+            backup.ahead.addErrback(lambda failure: failure.trap(KvtwistError))
         backup.reader.close()
 
     def _connection_lost(self, connection: Connection) -> None:

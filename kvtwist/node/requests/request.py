@@ -125,6 +125,10 @@ class DataRequest(PendingRequest):
         request_id = self.arguments.get("request_id")
         return (self.partition, request_id[:_WRITE_ID_BYTES]) if request_id else None
 
+    @property
+    def is_wanted(self) -> bool:
+        return self.incoming is not None
+
     def entry(self, stamp_ms: int, generation: int) -> Logged:
         entry: Logged = self.command.entry(self.arguments, stamp_ms, generation)
         return entry

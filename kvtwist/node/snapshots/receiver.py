@@ -16,10 +16,9 @@ transfer ends when it is idle or too slow.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
-from functools import partial
-from itertools import count
+from itertools import chain, count
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
@@ -44,7 +43,7 @@ from kvtwist.errors import (
 from kvtwist.node.partitions.reader import PIECE_BYTES_MAX, duration_seconds_max
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.group_snapshots import GroupWriter
-from kvtwist.storage.snapshots import BATCH_BYTES, remove_orphans
+from kvtwist.storage.snapshots import BATCH_BYTES, STEP_BYTES, remove_orphans
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
@@ -240,9 +239,9 @@ class SnapshotReceiver:
             result: Arguments | Failure = {}
             try:
                 self.check_size(transfer.target.group, transfer.data_bytes, transfer.size_bytes)
-                await self._write(transfer, partial(incoming.feed, piece))
+                await self._write(transfer, map(incoming.feed, _steps(piece)))
                 if last:
-                    await self._write(transfer, lambda: list(incoming.finish()))
+                    await self._write(transfer, _last_batches(incoming))
                     await self._hand_over(transfer)
             except Exception as error:
                 self._end(transfer)
@@ -253,11 +252,11 @@ class SnapshotReceiver:
             if not answer.called:
                 answer.callback(result)  # of a failure, its errback
 
-    async def _write(self, transfer: _Transfer, decode: Callable[[], Iterable[Batch]]) -> None:
+    async def _write(self, transfer: _Transfer, decoded: Iterator[list[Batch]]) -> None:
         """Decode records on a thread, because there are many, and write the batches that come
         out."""
-        batches = () if transfer.has_ended else await self._store.read(lambda _: decode())
-        for batch in batches:
+        batches = [] if transfer.has_ended else await self._store.read_in_steps(decoded)
+        for batch in chain.from_iterable(batches):
             if not transfer.has_ended:
                 await self._store.write(batch, sync=False)
         if transfer.has_ended:
@@ -333,6 +332,15 @@ class SnapshotReceiver:
 
     def _orphans_removed(self) -> None:
         self._is_removing_orphans = False
+
+
+def _steps(piece: bytes) -> Iterator[bytes]:
+    return (piece[at : at + STEP_BYTES] for at in range(0, len(piece), STEP_BYTES))
+
+
+def _last_batches(incoming: GroupWriter) -> Iterator[list[Batch]]:
+    for batch in incoming.finish():
+        yield [batch]
 
 
 def _install_message(arguments: Arguments) -> InstallSnapshot:

@@ -67,6 +67,7 @@ class Gossip(amp.Command):
       `kvtwist.wire.codecs.swim_codec`.
     * ``sync_ms`` and ``is_slow`` (optional): as in `Status`.
     * ``fixed_ms`` (optional): the part of ``sync_ms`` that less load would not save.
+    * ``record_us`` (optional): the microseconds that its last reads took for each record, if slow.
     * ``is_ready`` (optional): the sender would soon apply a seal.
     * ``sealed`` (optional): three numbers, as in `kvtwist.core.controller.seen.Sealed`.
     * ``lagging`` (optional): the replicas that do not keep up with the shared log, which the sender
@@ -74,6 +75,8 @@ class Gossip(amp.Command):
     * ``spread_bytes`` (optional): above so much data, the sender's ``auto`` gives up a shared log.
     * ``cpu_share``, ``wants_shares`` and ``is_starved`` (optional): as in
       `kvtwist.core.controller.starvation.CpuReport`.
+    * ``matches`` (optional): triples of a group that the sender leads, a voter, and a committed
+      index that the voter's log reaches. Small groups are left out.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -92,6 +95,8 @@ class Gossip(amp.Command):
         (b"cpu_share", Natural(optional=True)),
         (b"wants_shares", amp.Boolean(optional=True)),
         (b"is_starved", amp.Boolean(optional=True)),
+        (b"record_us", Natural(optional=True)),
+        (b"matches", Numbers(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

@@ -102,7 +102,8 @@ class Status(amp.Command):
       map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).
     * ``not_ready``: why this node should get no requests, as in its HTTP readiness check.
 
-    ``is_overloaded`` is true if it has refused a request for lack of CPU time in the last 10 s.
+    ``is_overloaded`` is true if overload has made it refuse a request in the last 10 s. The cause
+    was a lack of CPU time, unless ``is_disk_overloaded`` says that its reads could not keep up.
 
     A node with a disk adds:
 
@@ -111,8 +112,10 @@ class Status(amp.Command):
     * ``trouble``: a text that explains the condition.
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
+    * ``slow_record_us``: if its reads are why it ``is_slow``, the microseconds for each record.
     * ``starved``: the members that get too little CPU time, each with its ``share`` of a core in
       thousandths. If the node names itself, that is why it ``is_slow``.
+    * ``spread_bytes``: its ``--shared-log-bytes-max``.
     * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
     * ``disk_unknown``: why it cannot check its files or its free space.
@@ -167,6 +170,9 @@ class Status(amp.Command):
         (b"is_overloaded", amp.Boolean(optional=True)),
         (b"starved", amp.AmpList(_STARVED, optional=True)),
         (b"expiring_certificates", amp.AmpList(_EXPIRING, optional=True)),
+        (b"is_disk_overloaded", amp.Boolean(optional=True)),
+        (b"slow_record_us", Natural(optional=True)),
+        (b"spread_bytes", Natural(optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 

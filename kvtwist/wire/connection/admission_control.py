@@ -18,6 +18,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
 
+from kvtwist.core.events import CPU
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.budget import (
@@ -74,9 +75,12 @@ class AdmissionControl:
 
     A *caller* is any object that stands for a connection. Its own limits bound what it has waiting.
 
-    :param on_busy: called in each iteration in which a lack of CPU time causes long delays.
-    :param is_engine_full: for a gateway, whether requests must wait whatever the budget.
+    :param on_busy: called in each iteration in which overload causes long delays.
+    :param is_engine_full: whether requests must wait whatever the budget, because the disk or the
+        engine of a gateway has enough to do.
+    :param engine_limit: what the events and metrics call that limit.
 
+    :ivar limit: the one that has last kept requests waiting.
     :ivar map_answer: the partition map as it was encoded in this iteration, if it was.
     """
 
@@ -88,6 +92,7 @@ class AdmissionControl:
         reads: RunQueue,
         on_busy: Callable[[], None],
         is_engine_full: Callable[[], bool] = bool,
+        engine_limit: str = CPU,
     ) -> None:
         self._reactor = reactor
         self._seconds = seconds
@@ -96,6 +101,8 @@ class AdmissionControl:
         self._turns: dict[object, float] = {}  # for each caller, the virtual time of its next turn
         self._turn = self._read_seconds = 0.0
         self._is_engine_full = is_engine_full
+        self._engine_limit = engine_limit
+        self.limit = CPU
         self._reads = reads
         self._on_busy = on_busy
         self._budget = Budget()
@@ -216,6 +223,8 @@ class AdmissionControl:
         if now < self._overloaded_until:
             self._refuse_overdue(now)
         self._admit_in_turns(now)
+        if self._waiting:
+            self.limit = self._engine_limit if self._is_engine_full() else CPU
 
     def _refuse_overdue(self, now: float) -> None:
         for caller, requests in [*self._waiting.items()]:

@@ -300,7 +300,7 @@ class LostNodeTests(TransferCase):
 
     def setUp(self):
         super().setUp()
-        self.patch(reader, "_CHUNK_BYTES", 64)
+        self.patch(reader, "_CHUNK_BYTES", 8)
         self.result(self.client.put_many({f"k{number}": "v" * 50 for number in range(40)}))
 
     def begin(self, output=None):

@@ -90,6 +90,13 @@ class ReadTests(SynchronousTestCase):
         beats = only(Heartbeat, sent.messages())
         self.assertEqual(len(beats), 2)
 
+    def test_a_voter_that_is_behind_is_asked_last(self) -> None:
+        self.group.tick(20)
+        self.group[1].progress()[2].match = 0
+        sent = Sent(self.group)
+        self.read(b"r")
+        self.assertEqual([each.to for each in only(Heartbeat, sent.messages())], [3, 4])
+
     def test_a_minority_gone(self) -> None:
         """If one of them has failed, the read waits for the next heartbeat. Later reads ask voters
         that answer."""

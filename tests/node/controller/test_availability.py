@@ -9,6 +9,7 @@ from kvtwist.core.cluster.groups import META, SHARED
 from kvtwist.core.controller import layout
 from kvtwist.errors import Unavailable
 from kvtwist.node.controller.gossip import MapGossip
+from kvtwist.node.limits import Limits
 from kvtwist.node.replication.log import compaction, large_writes
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.storage.layout import RECORD
@@ -430,10 +431,35 @@ class LargeWritesTests(AvailabilityCase):
 class LimitTests(AvailabilityCase):
     groups = "auto"
 
-    def setUp(self):
-        super().setUp()
-        self.patch(layout, "SPREAD_BYTES", MIB)
-        self.patch(layout, "SHARE_BYTES", MIB // 2)
+    def found(self):
+        self.cluster.limits = Limits(shared_log_bytes_max=MIB)
+        super().found()
+
+    def restart_with_limit(self, number, size_bytes):
+        self.cluster.crash(number)
+        self.cluster.start_node(number, limits=Limits(shared_log_bytes_max=size_bytes))
+        self.run_for(4)
+
+    def test_the_highest_limit_ends_a_shared_log(self):
+        self.restart_with_limit(2, 4 * MIB)
+        self.fill(2 * MIB)
+        self.run_for(5)
+        self.assertTrue(self.map.is_shared)
+        self.assertNotIn("too much", self.notes())
+        self.fill(5 * MIB)
+        self.until_shared(False, 5)
+
+    def test_the_lowest_limit_begins_one(self):
+        self.patch(layout, "SHARE_AFTER_SECONDS", 1)
+        self.fill(2 * MIB)
+        self.until_shared(False, 5)
+        for number in (1, 2, 3):
+            self.assertFalse(self.map.is_shared)
+            self.restart_with_limit(number, 6 * MIB)
+        self.until_shared(True, 15)
+        self.fill(7 * MIB)
+        self.until_shared(False, 5)
+        self.assertIn("minutes under 3 MiB", str(self.status()))
 
     def test_status_says_why_it_cannot_spread(self):
         self.cluster.crash(3)

@@ -58,7 +58,7 @@ from kvtwist.testing.disk import full
 from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, salvaged_values, shorten_logs
-from tests.inside import partitions_of
+from tests.inside import controller_of, partitions_of
 from tests.node.monitoring.test_story_log import logged
 from tests.simulation.transactions.backups import _Silent
 
@@ -780,12 +780,9 @@ class AutoTests(LayoutCase):
         self.assertEqual(len({*chain(*goal(self.map))}), 5)
 
     def test_it_follows_the_size(self):
-        for name, value in (
-            ("SPREAD_BYTES", 2000),
-            ("SHARE_BYTES", 1000),
-            ("SHARE_AFTER_SECONDS", 9),
-        ):
-            self.patch(layout, name, value)
+        self.patch(layout, "SHARE_AFTER_SECONDS", 9)
+        for node in self.cluster.nodes.values():
+            controller_of(node)._spread_bytes = 2000
         self.want("auto")
         self.until_shared()
         self.put("large", "x" * 2000)

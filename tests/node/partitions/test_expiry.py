@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.state.answers import Advanced, Expired
@@ -54,7 +56,7 @@ class ExpiryTests(SynchronousTestCase):
     def test_expired_records_are_removed(self) -> None:
         """An entry is proposed when something has expired."""
         self.assertEqual(self.tick(), 1)
-        self.assertEqual(self.group.submitted, [Expire(stamp_ms=5000, until_ms=5000)])
+        self.assertEqual(self.group.submitted, [Expire(stamp_ms=5000, until_ms=5000, limit=64)])
 
     def test_nothing_has_expired(self) -> None:
         """No entry is proposed when nothing has expired, so the group can become quiescent."""
@@ -87,16 +89,21 @@ class ExpiryTests(SynchronousTestCase):
         self.group.log_time_ms = 6000
         self.assertEqual(self.tick(), 1)
 
-    def test_more_than_one_entry_removes(self) -> None:
-        """If one entry was not enough, the next one follows at once."""
-        self.tick()
-        for _ in range(3):
-            self.group.writers[-1].applied(Expired(1024, 0, is_more=True))
-            self.expiry.tick(1)
-        self.assertEqual(len(self.group.submitted), 4)
-        self.group.writers[-1].applied(Expired(7, 0, is_more=False))
+    def next_round(self, is_more: bool) -> int:
+        """Apply all waiting entries, and return how many the next tick proposes."""
+        before = len(self.group.submitted)
+        while self.group.writers:
+            self.group.writers.pop().applied(Expired(0, 64, is_more=is_more))
         self.expiry.tick(1)
-        self.assertEqual(len(self.group.submitted), 4)
+        return len(self.group.submitted) - before
+
+    def test_more_than_one_entry_removes(self) -> None:
+        """If one entry was not enough, each tick removes 1,024 small keys, or fewer large ones."""
+        self.tick()
+        for mean_bytes, entries in ((200, 16), (200, 16), (16 << 10, 4), (1 << 20, 1)):
+            self.group.machine = SimpleNamespace(key_count=5000, data_bytes=5000 * mean_bytes)
+            self.assertEqual(self.next_round(is_more=True), entries)
+        self.assertEqual(self.next_round(is_more=False), 0)
 
     def test_lost(self) -> None:
         """After a lost proposal the replica proposes again."""

@@ -33,6 +33,7 @@ from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.driving.lagging_followers import LaggingFollowers
 from kvtwist.node.replication.driving.multiraft import MultiRaft
 from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.log.compaction import HeldLogs
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage import logs
@@ -181,6 +182,7 @@ class GroupNode:
                 state = new_state(each, engine, engine.get_cached, GENERATION, 0)
                 batch.extend(state.take_batch()[0])
         engine.commit(batch, sync=True)
+        self.held_logs = HeldLogs()
         self.replicas.start(group.groups)
         self.snapshot_sender.start()
 
@@ -197,9 +199,8 @@ class GroupNode:
         random = self.group.timeout_factors[self.number]
         raft = Raft(self.number, self.group.settings, restored, lambda: random, start_count)
         last, seconds = raft.last_index, self.host.seconds
-        logs_bytes = self.replicas.catch_up_logs_bytes
         replica = Replica(
-            group, raft, [state], last, seconds, changed, self._send, self._wanted, logs_bytes
+            group, raft, [state], last, seconds, changed, self._send, self._wanted, self.held_logs
         )
         changed(replica)
         return replica

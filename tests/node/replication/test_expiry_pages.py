@@ -5,6 +5,7 @@ from twisted.internet.task import LoopingCall
 
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import expiries
+from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.store import Store
 from kvtwist.testing.memory_engine import MemoryEngine
 from tests.client.test_scan import items_of
@@ -46,6 +47,25 @@ class ExpiryPageTests(DurableCase):
             self.assertLess(len([*each.state.records.expiries.items()]), count // 8)
         self.cluster.run(9 + 1.3 + count / 40_000)
         self.check(0)
+
+    def test_large_values_are_loaded_in_small_groups(self):
+        """Also if the partition's mean size is small."""
+        self.fill(4000, 1000)
+        pages = {f"{{page}}{number}": bytes(16 << 10) for number in range(400)}
+        self.result(self.client.put_many(pages, ttl_seconds=5))
+        self.cluster.run(2)
+        loaded, add_fetched = [], StoredRecords.add_fetched
+
+        def counting(records, found):
+            loaded.append(len(records._fetched) + len(found))
+            return add_fetched(records, found)
+
+        self.patch(StoredRecords, "add_fetched", counting)
+        for number in (1, 2, 3):
+            self.cluster.go_cold(number)
+        self.cluster.run(6)
+        self.check(4000)
+        self.assertIn(max(loaded), range(64, 2 * 66))
 
     def test_constant_refreshes_of_cold_keys(self):
         self.shrink(4)
@@ -111,7 +131,7 @@ class ExpiryPageTests(DurableCase):
         self.fill(100, 1)
         self.put("key-plain", "v")
         for each in self.held():
-            each.expiry._is_waiting = True
+            each.expiry._waiting_count = 1
         self.cluster.run(2)
         writing = LoopingCall(lambda: self.client.put_many(dict.fromkeys("abcdef", "")) and None)
         writing.clock = self.replicas()._reactor

@@ -69,7 +69,7 @@ class SnapshotCase(SynchronousTestCase):
     def setUp(self) -> None:
         shorten_logs(self, ENTRIES_MAX)
         self.patch(receiver, "BATCH_BYTES", 600)
-        self.patch(reader, "_CHUNK_BYTES", 200)
+        self.patch(reader, "_CHUNK_BYTES", 25)
         self.start_group()
 
     def start_group(self) -> None:

@@ -63,7 +63,7 @@ class SteadyWriteTests(SynchronousTestCase):
         self.assertTrue(self.leader.raft.has_caught_up(3))
         self.assertGreater(max(lengths), 2 * HELD_ENTRIES)
         self.assertLessEqual(lengths[-1], HELD_ENTRIES)
-        self.assertEqual(self.leader.catch_up_log_bytes, 0)
+        self.assertEqual(self.leader._compaction._held_logs.urgent_bytes, 0)
 
     def test_a_partition_as_large_as_the_limit(self):
         self.assert_one_copy_suffices(6)

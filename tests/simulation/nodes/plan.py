@@ -80,6 +80,7 @@ class Plan:
     :ivar log_entries_max: a longer log is compacted.
     :ivar log_held_times: how many times longer a log can be because of slow replicas.
     :ivar catch_up_bytes: the logs of a node may grow so far for snapshots, while faults last.
+    :ivar holds_for_replays: whether even small groups keep the log for an absent voter.
     :ivar snapshot_piece_bytes: the size of the pieces in which snapshots are sent and written.
     :ivar session_idle_ms: the idle time of the clients' sessions.
     :ivar quiesce_ticks: an idle group becomes quiescent after this time; 0 means never.
@@ -148,6 +149,7 @@ class Plan:
     once: tuple[str, ...] = ()
     groups: str = "each"
     switch_seconds: float = 0.0
+    holds_for_replays: bool = False
 
 
 def draw(seed: int) -> Plan:
@@ -156,7 +158,12 @@ def draw(seed: int) -> Plan:
     drawn = [each for each in SECOND_CLUSTERS if Random(f"{each}? {seed}").random() < 0.2]
     plan = replace(plan, once=(*plan.once, *drawn))
     late = Random(f"late reads {seed}").choice((0.0, 0.0, 0.01, 0.05))
-    plan = replace(plan, disks=replace(plan.disks, late=late))
+    record_seconds = Random(f"records {seed}").choice((0.0, 0.0, 0.0, 0.002))
+    plan = replace(
+        plan,
+        disks=replace(plan.disks, late=late, record_seconds=record_seconds),
+        holds_for_replays=Random(f"replays {seed}").random() < 0.3,
+    )
     if random.random() < 0.5:
         return plan
     return replace(

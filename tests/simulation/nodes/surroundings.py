@@ -19,7 +19,7 @@ from kvtwist.kv.watching import watch_polls
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
 from kvtwist.node.partitions import reader
-from kvtwist.node.replication.driving import multiraft, recovery
+from kvtwist.node.replication.driving import multiraft, recovery, replica
 from kvtwist.node.replication.log import backlog, compaction, large_writes
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
@@ -30,6 +30,8 @@ from tests.simulation.nodes.plan import Plan
 from tests.simulation.planting import Patch, instead
 
 REPLACE_AFTER_SECONDS = 3
+REPLAY_BYTES = 4000
+"""The partitions are tiny, so a copy counts as so much larger."""
 WATCHED_VALUE_BYTES_MAX = 200
 """A longer value is not in the history of changes. A watch reads the key instead."""
 
@@ -69,6 +71,10 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(reconfiguration, "STABLE_TICKS", instead(4 * plan.look_ticks))
         patch.replace(compaction, "LOG_ENTRIES_MAX", instead(plan.log_entries_max))
         patch.replace(compaction, "HELD_LOG_FACTOR", instead(plan.log_held_times))
+        if plan.holds_for_replays:
+            patch.replace(compaction, "REPLAY_DATA_BYTES_MIN", instead(0))
+            patch.replace(compaction, "REPLAYED_ENTRY_BYTES_MIN", instead(0))
+            patch.replace(replica, "counted_bytes", instead(lambda size, _: size + REPLAY_BYTES))
         patch.replace(reader, "_CHUNK_BYTES", instead(plan.snapshot_piece_bytes))
         patch.replace(reader, "_CHUNKS_PER_PIECE", instead(1))
         patch.replace(scans, "RECORDS_MAX", instead(3))

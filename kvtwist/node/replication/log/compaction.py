@@ -3,27 +3,29 @@
 The log is in memory and on disk. When it has more entries or bytes than its limit, it is cut to
 half of the limit. The rest is for followers that lag behind.
 
-A leader also keeps entries longer than that:
+The log keeps more for a replica that needs it. That is a *hold*, and there are three kinds:
 
-* A follower that answers keeps the entries that it still needs. Otherwise it would need a snapshot.
-* A snapshot that is on its way keeps the entries after it. Otherwise the follower would need
-  another snapshot at once.
+* **A copy.** A snapshot is a copy of the whole partition, which takes long if the partition is
+  large. If the log dropped entries meanwhile, the next copy would begin, and the one after that. So
+  a leader keeps the entries for a learner, and for a voter from the start of its snapshot until it
+  has caught up.
+* **An active follower.** A leader keeps what a follower that answers still needs, up to a multiple
+  of the limit.
+* **A replay.** Every replica keeps what a voter has missed, while replaying that is cheaper than
+  copying the data. Followers do so too, because one of them may lead when the voter returns. They
+  learn from the leader how far each voter is. After a start, a replica assumes that the voters need
+  its whole log, until it knows better. A wrong assumption costs only memory, or a snapshot.
 
-No follower can stop compaction for ever. When the log reaches some multiple of its limit, its
-entries are dropped anyway (R14).
-
-A snapshot is a copy of the whole partition, which takes long if the partition is large. If the log
-dropped entries meanwhile, the next copy would begin, and the one after that. So a log may grow much
-longer for a learner, and for a voter from the start of its snapshot until it has caught up.
-
-All logs that a node keeps for followers, for either reason, share `CATCH_UP_LOGS_BYTES_MAX`. So its
-memory depends neither on the layout nor on how many of its partitions have a lagging follower.
+No hold can stop compaction for ever (R14). All holds of a node share `CATCH_UP_LOGS_BYTES_MAX`, so
+its memory depends neither on the layout nor on how many of its partitions have a lagging replica.
+Replays get only what the other kinds leave of that, and nothing on a low disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Mapping, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
 
 from kvtwist.core.raft import Entry, Raft, SnapshotMetadata
 from kvtwist.core.raft.log import total_bytes
@@ -36,22 +38,55 @@ for each partition of its group."""
 LOW_LOG_BYTES_MAX: Final = 16 << 10
 """The limit on a low disk, where the values in old entries must not outlast their deletion."""
 HELD_LOG_FACTOR = 32
-"""For followers the log may grow to so many times its limit."""
+"""For active followers the log may grow to so many times its limit."""
 CATCH_UP_LOGS_BYTES_MAX = 256 << 20
-"""For followers, learners and snapshots, the logs of a node may grow to so many bytes together."""
+"""For their holds, the logs of a node may grow to so many bytes together."""
+REPLAY_DATA_BYTES_MIN = 1 << 20
+"""With less data for each partition, a copy is so cheap that no log is held for a replay."""
+REPLAYED_ENTRY_BYTES_MIN = 256
+"""In a replay, a smaller entry takes about as much time and memory as one of this size."""
 CUT_ENTRIES_MAX = 1 << 15
 """Dropping a million entries at once would stop the reactor for an election timeout."""
 INACTIVE_TICKS = 40
-"""The log keeps no entries for a follower that has sent nothing for so long."""
+"""A follower that has sent nothing for so long is not active."""
 _CUTS_PER_LIMIT = 8
 """Each cut drops at least this fraction (1/8) of the limit, because each cut costs the disk a
 write."""
 
 
+class Match(NamedTuple):
+    """The log of a voter reaches this committed entry, as its leader knows."""
+
+    group: int
+    replica: int
+    last_index: int
+
+
+class _Hold(IntEnum):
+    """Why a log keeps entries beyond its limit."""
+
+    NONE = 0
+    COPY = 1
+    ACTIVE_FOLLOWER = 2
+    REPLAY = 3
+
+
+class HeldLogs:
+    """The sizes of the logs of a node that have a hold.
+
+    :ivar urgent_bytes: of those that are held for a copy or an active follower.
+    :ivar replay_bytes: of those that are held for a replay.
+    """
+
+    def __init__(self) -> None:
+        self.urgent_bytes = self.replay_bytes = 0
+
+
 class Compaction:
     """The compaction of one replica's log.
 
-    :param catch_up_logs_bytes: returns the sum of `catch_up_log_bytes` over the whole node.
+    :param held_logs: is shared by all replicas of the node.
+    :param copy_bytes: returns about the size of a snapshot.
 
     :ivar catching_up: the followers that have not caught up since a snapshot for them began.
     :ivar is_long: whether the last cut has left more than the limit.
@@ -60,11 +95,15 @@ class Compaction:
     """
 
     def __init__(
-        self, raft: Raft, catch_up_logs_bytes: Callable[[], int], partitions: int = 1
+        self, raft: Raft, held_logs: HeldLogs, copy_bytes: Callable[[], int], partitions: int = 1
     ) -> None:
         self._raft = raft
         self._partitions = partitions
-        self._catch_up_logs_bytes = catch_up_logs_bytes
+        self._held_logs = held_logs
+        self._copy_bytes = copy_bytes
+        self._urgent_bytes = self._replay_bytes = 0  # its own part of `held_logs`
+        self._matches: dict[int, int] = {}
+        self._assumed_match = raft.log.compacted_index
         self._log_bytes = 0
         self._ticks = 0
         self._last_message_tick: dict[int, int] = {}
@@ -85,14 +124,46 @@ class Compaction:
     def appended(self, entries: Sequence[Entry]) -> None:
         self._log_bytes += total_bytes(entries)
 
-    @property
-    def catch_up_log_bytes(self) -> int:
-        """The size of the log if a leader lets it grow for other replicas, else 0."""
-        return self._log_bytes if self._raft.progress() and (self.is_long or self._copies()) else 0
+    def stop(self) -> None:
+        """The replica has stopped, so the other logs may use its room."""
+        self._count_as(_Hold.NONE)
 
-    def _copies(self) -> tuple[int, ...]:
-        """The replicas for which the log may grow to `CATCH_UP_LOGS_BYTES_MAX`."""
-        return (*self._raft.configuration.learners, *self.catching_up)
+    def _count_as(self, hold: _Hold) -> None:
+        """Update the part of this log in `HeldLogs`."""
+        urgent_bytes = replay_bytes = 0
+        if hold is _Hold.REPLAY:
+            log = self._raft.log
+            replay_bytes = _replay_cost(log.last_index - log.compacted_index, self._log_bytes)
+        elif hold is not _Hold.NONE:
+            urgent_bytes = self._log_bytes
+        self._held_logs.urgent_bytes += urgent_bytes - self._urgent_bytes
+        self._held_logs.replay_bytes += replay_bytes - self._replay_bytes
+        self._urgent_bytes, self._replay_bytes = urgent_bytes, replay_bytes
+
+    # -- how far the voters are -----------------------------------------------------------------
+
+    def matches(self) -> Mapping[int, int]:
+        """For each voter, a committed index that its log is known to reach. Empty if the group is
+        too small for replays."""
+        raft = self._raft
+        if not self._is_large():
+            return {}
+        own = {raft.replica: raft.log.durable_index}
+        known = own | {id: each.match for id, each in raft.progress().items()}
+        for replica, index in known.items():
+            self.note_match(replica, min(index, raft.commit_index))
+        return self._matches
+
+    def note_match(self, replica: int, index: int) -> None:
+        """The log of *replica* has the committed entry at *index*. 0 says nothing."""
+        voters = self._raft.configuration.voters
+        if replica in voters and index > self._matches.get(replica, 0):
+            if replica not in self._matches:
+                self._matches = {id: each for id, each in self._matches.items() if id in voters}
+            self._matches[replica] = index
+
+    def _is_large(self) -> bool:
+        return self._copy_bytes() >= self._partitions * REPLAY_DATA_BYTES_MIN
 
     # -- the followers that need entries --------------------------------------------------------
 
@@ -125,20 +196,23 @@ class Compaction:
         """Whether *replica* gets a snapshot, or replays entries after it that only this log has."""
         return replica in self.catching_up and (replica in self._held or self.is_long)
 
-    def _needed_index(self, replicas: Collection[int]) -> int:
-        """The last entry that none of *replicas* needs. Those that are not active need none."""
-        needed_index = self._raft.last_index
-        for replica, progress in self._raft.progress().items():
-            if replica not in replicas:
-                continue
-            index = self._held.get(replica)
-            if index is not None:
-                index = max(index, progress.match)
-                if index >= self._raft.log.compacted_index:  # else its snapshot is outdated anyway
-                    needed_index = min(needed_index, index)
+    def _wanted_holds(self) -> list[tuple[int, _Hold]]:
+        """Each with the last entry that its replica does not need."""
+        raft, wanted = self._raft, []
+        compacted_index, configuration = raft.log.compacted_index, raft.configuration
+        for replica, progress in raft.progress().items():
+            is_copy = replica in self.catching_up or replica in configuration.learners
+            hold = _Hold.COPY if is_copy else _Hold.ACTIVE_FOLLOWER
+            if (index := self._held.get(replica)) is not None:
+                wanted.append((max(index, progress.match), hold))
             elif progress.sending is not SendMode.SNAPSHOT and self._is_active(replica):
-                needed_index = min(needed_index, progress.match)
-        return needed_index
+                wanted.append((max(progress.match, compacted_index), hold))  # a new leader has 0
+        if self._is_large() and not self.is_disk_low:
+            matches = self.matches()
+            for replica in configuration.voters:
+                if replica != raft.replica and replica not in self.standing_back:
+                    wanted.append((matches.get(replica, self._assumed_match), _Hold.REPLAY))
+        return [each for each in wanted if each[0] >= compacted_index]  # else it is too late
 
     def _is_active(self, replica: int) -> bool:
         is_heard = self._ticks - self._last_message_tick.get(replica, 0) <= INACTIVE_TICKS
@@ -158,51 +232,61 @@ class Compaction:
             bytes_max = 0  # only a snapshot can shrink its data, and entries would preclude one
         if log.last_index - log.compacted_index <= entries_max and self._log_bytes <= bytes_max:
             self.is_long = False
+            self._count_as(_Hold.NONE)
             return None
-        index, left_bytes = self._find_cut(saved, bytes_max)
+        last, hold = self._first_hold(min(saved, log.compacted_index + CUT_ENTRIES_MAX))
+        index, left_bytes = self._find_cut(last, bytes_max)
         self.is_long = self._exceeds(log.last_index - index, left_bytes, 1)
         forgotten, forgotten_bytes = index - log.compacted_index, self._log_bytes - left_bytes
-        if not forgotten or not (
+        base = None
+        if forgotten and (
             forgotten > min(entries_max, CUT_ENTRIES_MAX) // _CUTS_PER_LIMIT
             or forgotten_bytes > bytes_max // _CUTS_PER_LIMIT
         ):
-            return None
-        base = self._raft.describe(index)
-        self._log_bytes = left_bytes
-        self._raft.compact(index)
+            base = self._raft.describe(index)
+            self._log_bytes = left_bytes
+            self._raft.compact(index)
+        self._count_as(hold if self.is_long else _Hold.NONE)
         return base
 
-    def _find_cut(self, saved: int, bytes_max: int) -> tuple[int, int]:
-        """The last entry to drop, and the bytes that are left then."""
+    def _first_hold(self, last: int) -> tuple[int, _Hold]:
+        """The last entry up to *last* that may be dropped, and the hold that keeps the rest."""
         log = self._raft.log
         index, size_bytes = log.compacted_index, self._log_bytes
-        saved, copies = min(saved, index + CUT_ENTRIES_MAX), self._copies()
-        allowed_bytes = self._allowed_bytes()
-        if copies and size_bytes <= allowed_bytes:
-            saved = min(saved, self._needed_index(copies))
-        needed_index = min(saved, self._needed_index(self._raft.configuration.replicas))
-        is_held = self._may_hold(log.last_index - index, size_bytes, allowed_bytes)
-        kept = self._partitions * LOG_ENTRIES_MAX // 2
-        for entry in log.entries(index + 1, needed_index if is_held else saved):
-            count = log.last_index - index
-            if index >= needed_index and self._may_hold(count, size_bytes, allowed_bytes):
+        for needed, hold in sorted(self._wanted_holds()):
+            if needed > last:
                 break
-            if count <= kept and size_bytes <= bytes_max // 2:
+            index, size_bytes = needed, size_bytes - total_bytes(log.entries(index + 1, needed))
+            if self._may_hold(hold, log.last_index - index, size_bytes):
+                return index, hold
+        return last, _Hold.NONE
+
+    def _may_hold(self, hold: _Hold, entries: int, size_bytes: int) -> bool:
+        """Whether the log may be so long for this reason."""
+        room_bytes = CATCH_UP_LOGS_BYTES_MAX - self._held_logs.urgent_bytes + self._urgent_bytes
+        if hold is _Hold.REPLAY:
+            room_bytes -= self._held_logs.replay_bytes - self._replay_bytes
+            return _replay_cost(entries, size_bytes) <= min(room_bytes, self._copy_bytes())
+        if hold is _Hold.ACTIVE_FOLLOWER and self._exceeds(entries, size_bytes, HELD_LOG_FACTOR):
+            return False
+        return size_bytes <= room_bytes
+
+    def _find_cut(self, last: int, bytes_max: int) -> tuple[int, int]:
+        """The last entry to drop, which is *last* at most, and the bytes that are left then."""
+        log = self._raft.log
+        index, size_bytes = log.compacted_index, self._log_bytes
+        kept = self._partitions * LOG_ENTRIES_MAX // 2
+        for entry in log.entries(index + 1, last):
+            if log.last_index - index <= kept and size_bytes <= bytes_max // 2:
                 break
             index, size_bytes = entry.index, size_bytes - entry.size_bytes
         return index, size_bytes
 
-    def _allowed_bytes(self) -> int:
-        """What the other logs of the node leave of their common limit."""
-        if not (own_bytes := self.catch_up_log_bytes):
-            return CATCH_UP_LOGS_BYTES_MAX  # this saves the sum in the usual case
-        return CATCH_UP_LOGS_BYTES_MAX - self._catch_up_logs_bytes() + own_bytes
-
-    def _may_hold(self, entries: int, size_bytes: int, allowed_bytes: int) -> bool:
-        """Whether the log may be so long for a follower that needs no snapshot."""
-        is_too_long = self._exceeds(entries, size_bytes, HELD_LOG_FACTOR)
-        return size_bytes <= allowed_bytes and not is_too_long
-
     def _exceeds(self, entries: int, size_bytes: int, factor: int) -> bool:
         factor *= self._partitions
         return entries > factor * LOG_ENTRIES_MAX or size_bytes > factor * LOG_BYTES_MAX
+
+
+def _replay_cost(entries: int, size_bytes: int) -> int:
+    """In bytes, for comparisons with the size of a copy and with the memory limit."""
+    return max(size_bytes, entries * REPLAYED_ENTRY_BYTES_MIN)

@@ -7,7 +7,7 @@ one Deferred: coroutines would cost more than the reads.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -66,8 +66,8 @@ class PageRead(_RangeRead):
         self._term = self.replica.raft.term
 
     @property
-    def is_wanted(self) -> bool:
-        return not self.called
+    def expected_records(self) -> float:
+        return len(self._parts) * self._reader.records_per_page
 
     def found(self, record: FoundRecord | None) -> None:
         pages = []
@@ -197,13 +197,23 @@ _Results: TypeAlias = list[list[ScanPage] | Failure]
 
 
 class PageReader:
-    """Small pages share a trip to the store's thread, which costs more than they do."""
+    """Small pages share a trip to the store's thread, which costs more than they do.
+
+    :ivar records_per_page: the mean of the latest pages.
+    """
 
     def __init__(self, reactor: Any, store: Store) -> None:
         self._reactor = reactor
         self._store = store
         self._waiting: deque[PageRead] = deque()
+        self._running: list[list[PageRead]] = []
         self._trips = 0
+        self.records_per_page = 1.0
+
+    def waiting(self) -> Iterator[Sequence[PageRead]]:
+        """The reads that wait for the disk."""
+        yield self._waiting
+        yield from self._running
 
     def add(self, read: PageRead) -> None:
         if not self._waiting:
@@ -233,9 +243,19 @@ class PageReader:
             return
         if self._waiting:
             self._begin_soon()
-        self._store.read(lambda engine: _read_pages(engine, jobs)).addBoth(self._ended, reads)
+        self._running.append(reads)
+        reading = self._store.read_records(lambda engine: _read_pages(engine, jobs), self._count)
+        reading.addBoth(self._ended, reads)
+
+    def _count(self, results: _Results) -> int:
+        pages = [page for each in results if not isinstance(each, Failure) for page in each]
+        count = sum(len(page.records) for page in pages)
+        if pages:
+            self.records_per_page += (max(1, count / len(pages)) - self.records_per_page) / 4
+        return count
 
     def _ended(self, pages: _Results | Failure, reads: list[PageRead]) -> None:
+        self._running.remove(reads)
         results: _Results = [pages] * len(reads) if isinstance(pages, Failure) else pages
         self._waiting.extendleft(reversed(reads[len(results) :]))  # they keep their places
         self._trips -= 1

@@ -1,0 +1,52 @@
+"""Paces a follower that replays entries which were committed without it.
+
+It can store such entries much faster than it can apply them. If it acknowledged them at once, they
+would pile up in its memory. The leader would also take it for current and hand it the leadership,
+and clients would then wait for the rest of the replay. So it acknowledges a missed entry only when
+it has applied it. No commit waits for such an entry, and Raft tolerates any delay of a message.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from kvtwist.core.raft.log import Log
+from kvtwist.core.raft.messages import AppendRequest, AppendResponse
+
+REPLAY_TICKS: Final = 20
+"""A follower that needs one to two times so long for missed entries is not merely slow."""
+
+
+class MissedEntries:
+    """What one replica has missed.
+
+    :ivar overdue_index: it has known for `REPLAY_TICKS` that it has missed the entries up to here.
+    :ivar delayed: the acknowledgements that wait until entries are applied, in their order.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._last_index = 0  # of the last entry that was committed before it reached this log
+        self._noted_index = self.overdue_index = 0
+        self.delayed: deque[AppendResponse] = deque()
+
+    def note(self, request: AppendRequest, last_index: int) -> None:
+        """*request* was valid, and has arrived when the log ended at *last_index*."""
+        if request.commit > last_index:
+            self._last_index = request.commit
+
+    def tick(self, number: int) -> None:
+        if number % REPLAY_TICKS == 0:
+            self.overdue_index, self._noted_index = self._noted_index, self._last_index
+
+    def delays(self, response: AppendResponse, applied_index: int) -> bool:
+        """Whether *response* must wait. It never waits for a further message of the leader."""
+        missed_index = min(response.index, self._last_index, self._log.commit_index)
+        return applied_index < missed_index and not response.rejected
+
+    def take_due(self, applied_index: int) -> list[AppendResponse]:
+        due = []
+        while self.delayed and not self.delays(self.delayed[0], applied_index):
+            due.append(self.delayed.popleft())
+        return due
