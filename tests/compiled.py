@@ -33,7 +33,7 @@ MODULES = {
     "node.monitoring": "read_events",
     "node.partitions": "expiry",
     "node.port": "limits memory_limit",
-    "node.replication": "heartbeats status transport",
+    "node.replication": "heartbeats slow_reads status transport",
     "node.requests": "backup_server bulk_requests garbage leader_cache operations router",
     "node.transactions": "in_doubt",
     "processes": "attacks quick_start",
@@ -68,6 +68,11 @@ SINGLE = (
     + [
         f"tests.client.test_abandoned_writes.{name}Tests"
         for name in ("Gateway", "SharedLog", "DeadCoordinator")
+    ]
+    + [
+        f"tests.node.replication.test_absent_voter.{layout}Tests.test_{name}"
+        for layout in ("Each", "One")
+        for name in ("after_a_change_of_the_leader", "a_copy_is_made_if_that_is_cheaper")
     ]
     + ["tests.client.routing.test_table.TableTests.test_frozen"]
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]

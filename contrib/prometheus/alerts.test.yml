@@ -117,12 +117,12 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, limit: cpu, severity: warning}
             exp_annotations:
               summary: "a is overloaded."
-              description: "It refuses requests, because its cpu cannot keep up. `kvcli top` shows where its load comes from."
+              description: "It refuses requests, because its CPU or its disk cannot keep up. `kvcli top` shows where its load comes from."
               runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
           - exp_labels: {job: kvtwist, instance: b, limit: disk, severity: warning}
             exp_annotations:
               summary: "b is overloaded."
-              description: "It refuses requests, because its disk cannot keep up. `kvcli top` shows where its load comes from."
+              description: "It refuses requests, because its CPU or its disk cannot keep up. `kvcli top` shows where its load comes from."
               runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
   - name: Many elections are an alert. Many hand-overs are none.

@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is overloaded."
-          description: "It refuses requests, because its {{ $labels.limit }} cannot keep up. `kvcli top` shows where its load comes from."
+          description: "It refuses requests, because its CPU or its disk cannot keep up. `kvcli top` shows where its load comes from."
           runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
       - alert: SlowDisk

@@ -90,8 +90,8 @@ class Limits:
     )
     shared_log_bytes_max: int = _setting(
         SPREAD_BYTES,
-        "With groups auto, the partitions share a Raft log up to so much data. Set the same on all "
-        "nodes: the highest value ends a shared log, and half of the lowest begins one.",
+        "With groups auto, the partitions share a Raft log up to so much data. Use the same value "
+        "on all nodes.",
     )
 
     def __post_init__(self) -> None:

@@ -107,7 +107,12 @@ class Engine(EngineView, Protocol):
     """A storage engine. Its own `get` and `scan` show the latest commit.
 
     Every problem with the disk is raised as a `kvtwist.errors.StorageError`.
+
+    :ivar waited_seconds: how long `get_many` and closed views have waited for the disk so far. It
+        is exact only if one thread reads.
     """
+
+    waited_seconds: float
 
     def get_cached(self, key: bytes) -> bytes | NotCached | None:
         """Return the value if it is in memory, otherwise `NOT_CACHED`. Never waits for the disk."""

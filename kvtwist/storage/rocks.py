@@ -27,7 +27,7 @@ import threading
 import time
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
@@ -188,6 +188,7 @@ class RocksEngine:
         self._compacting = threading.Lock()
         self._parallel_reads = ParallelReads()
         self._loss = ""
+        self.waited_seconds = 0.0
         if read_only and not (directory / "CURRENT").is_file():
             raise StoreFailed(f"{directory} has no database in it")
         with ExitStack() as held:
@@ -212,7 +213,10 @@ class RocksEngine:
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        return self._parallel_reads.run(self._read, keys)
+        began = time.monotonic() - time.thread_time()
+        values = self._parallel_reads.run(self._read, keys)
+        self.waited_seconds += max(0.0, time.monotonic() - time.thread_time() - began)
+        return values
 
     def _read(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """``rocksdict`` releases the GIL only for lists of keys, so `get` uses this too."""
@@ -321,8 +325,13 @@ class RocksEngine:
             rate: int | None = self._database.property_int_value(_BYTES_PER_SECOND)
         return rate or 0
 
-    def view(self, *ends: bytes) -> AbstractContextManager[EngineView]:
-        return nullcontext(self._new_view([*sorted(ends), None]))
+    @contextmanager
+    def view(self, *ends: bytes) -> Iterator[EngineView]:
+        """Iterators keep the GIL while they wait for the disk. So the whole process is idle then,
+        unlike during a wait for the GIL."""
+        began = time.monotonic() - time.process_time()
+        yield self._new_view([*sorted(ends), None])
+        self.waited_seconds += max(0.0, time.monotonic() - time.process_time() - began)
 
     def _new_view(self, ends: Sequence[bytes | None], tombstones_max: int = 0) -> RocksView:
         view = RocksView(self._database, self._directory, ends, tombstones_max)

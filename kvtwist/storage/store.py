@@ -356,14 +356,21 @@ class Store:
         :param count: returns how many records *job* has read for its result.
         """
 
+        waited_seconds = 0.0
+
+        def timed(engine: Engine) -> _Result:
+            nonlocal waited_seconds
+            before = engine.waited_seconds
+            result = job(engine)
+            waited_seconds = engine.waited_seconds - before
+            return result
+
         def ended(result: Any) -> Any:
-            self.read_load.end(
-                self._reader.job_seconds, 0 if isinstance(result, Failure) else count(result)
-            )
+            self.read_load.end(waited_seconds, 0 if isinstance(result, Failure) else count(result))
             return result
 
         self.read_load.begin()
-        return self.read(job).addBoth(ended)
+        return self.read(timed).addBoth(ended)
 
     def read_in_steps(self, steps: Iterator[_Result]) -> Deferred[list[_Result]]:
         """Collect the items of *steps* on the reader thread. Other reads wait for only one step,

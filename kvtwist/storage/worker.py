@@ -9,7 +9,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from time import monotonic
 from typing import Any, Final, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -26,12 +25,7 @@ AGAIN: Final = Again()
 
 
 class Worker(Protocol):
-    """Runs jobs outside of the reactor thread, one after the other, in the order of the calls.
-
-    :ivar job_seconds: how long the last run took of the job whose Deferred is firing.
-    """
-
-    job_seconds: float
+    """Runs jobs outside of the reactor thread, one after the other, in the order of the calls."""
 
     def do(self, job: Callable[[], _Result | Again]) -> Deferred[_Result]:
         """Run *job*. The Deferred fires on the reactor thread, with the job's result or
@@ -53,7 +47,6 @@ class Thread:
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._stopped: Deferred[None] | None = None
-        self.job_seconds = 0.0
 
     def do(self, job: Callable[[], _Result | Again]) -> Deferred[_Result]:
         assert self._stopped is None, "a stopped worker takes no jobs"
@@ -79,21 +72,15 @@ class Thread:
                 self._jobs.put(None)
                 continue
             job, done = task
-            began = monotonic()
             try:
                 result = job()
             except BaseException:
                 result = Failure()
             if result is AGAIN:
                 self._jobs.put(task)
-            else:
-                self._reactor.callFromThread(self._tell, done, result, monotonic() - began)
-            del result  # it may be large
+            else:  # a `Failure` calls the errback
+                self._reactor.callFromThread(done.callback, result)
         self._reactor.callFromThread(self._end)
-
-    def _tell(self, done: Deferred[Any], result: object, seconds: float) -> None:
-        self.job_seconds = seconds
-        done.callback(result)  # a `Failure` calls the errback
 
     def _end(self) -> None:
         thread, stopped = self._thread, self._stopped

@@ -238,16 +238,23 @@ class SimulatedEngine(MemoryEngine):
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         self._disk.records_read += len(keys)
+        self.waited_seconds += self._disk.quality.read_seconds + self._disk.record_seconds * len(
+            keys
+        )
         return super().get_many(keys)
 
     @contextmanager
     def view(self, *ends: bytes) -> Iterator[EngineView]:
         with super().view() as view:
             self.views += 1
+            before = self._disk.records_read
             try:
                 yield _CountedView(view, self._disk)
             finally:
                 self.views -= 1
+                self.waited_seconds += self._disk.record_seconds * (
+                    self._disk.records_read - before
+                )
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
         """Like the disk's commit. The writes can be read even if the sync fails."""
@@ -345,7 +352,6 @@ class SimulatedWorker:
         self.takes_seconds = takes_seconds
         self._waiting: list[tuple[Callable[[], Any], Deferred[Any], bool]] = []
         self.under_way: Callable[[], Any] | None = None
-        self.job_seconds = self._began_at = 0.0
 
     def do(self, job: Callable[[], Any]) -> Deferred[Any]:
         """Run *job* after all earlier ones."""
@@ -363,7 +369,6 @@ class SimulatedWorker:
         """A job that runs again reads on sequentially, which takes no time of its own."""
         task, clock = self._waiting.pop(0), self._host.network.clock
         self.under_way, _, is_first = task
-        self._began_at = clock.now
         clock.after(self.takes_seconds() if is_first else 0.0, self._end, task)
 
     def _end(self, task: tuple[Callable[[], Any], Deferred[Any], bool]) -> None:
@@ -387,12 +392,10 @@ class SimulatedWorker:
             self._waiting.append((job, done, False))
             self._begin()
             return
-        seconds = self._host.network.clock.now - self._began_at
         # The data is on disk even if the host dies. The reactor gets the result later.
-        self._host.run(lambda: self._tell(done, result, seconds))
+        self._host.run(lambda: self._tell(done, result))
 
-    def _tell(self, done: Deferred[Any], result: Any, seconds: float) -> None:
-        self.job_seconds = seconds
+    def _tell(self, done: Deferred[Any], result: Any) -> None:
         done.callback(result)  # a `Failure` calls the errback
         if self.under_way is None and self._waiting:
             self._begin()

@@ -30,6 +30,7 @@ class MemoryEngine:
 
     def __init__(self) -> None:
         self._content: SortedMap[bytes] = SortedMap()
+        self.waited_seconds = 0.0
 
     def get(self, key: bytes) -> bytes | None:
         return self._content.get(key)

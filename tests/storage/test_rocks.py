@@ -68,6 +68,26 @@ class RocksEngineTests(EngineContract, Directories):
         return self.opened(self.new_directory())
 
 
+class WaitTests(Directories):
+    def test_only_time_without_work_counts_as_a_wait(self) -> None:
+        engine, clocks = self.opened(self.new_directory()), SimpleNamespace(wall=0.0, cpu=0.0)
+        cpu, wall = (lambda: clocks.cpu), (lambda: clocks.wall)
+        self.patch(
+            rocks, "time", SimpleNamespace(monotonic=wall, thread_time=cpu, process_time=cpu)
+        )
+
+        def spend(keys: Any = ()) -> list[None]:
+            clocks.wall, clocks.cpu = clocks.wall + 5, clocks.cpu + 3
+            return [None] * len(keys)
+
+        self.patch(engine, "_read", spend)
+        engine.get_many([b"key"])
+        self.assertEqual(engine.waited_seconds, 2)
+        with engine.view():
+            spend()
+        self.assertEqual(engine.waited_seconds, 4)
+
+
 class CloseTests(Directories):
     def test_the_reading_threads_end_before_the_database_closes(self) -> None:
         engine, found = RocksEngine(self.new_directory()), []

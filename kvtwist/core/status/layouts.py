@@ -32,6 +32,10 @@ def _has_spares(partition_map: PartitionMap) -> bool:
     return len(partition_map.members) > partition_map.settings.replicas
 
 
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes >> 20:,} MiB" if size_bytes >> 20 else f"{size_bytes:,} bytes"
+
+
 def _limits_bytes(answers: Mapping[str, Mapping[str, Any]]) -> list[int]:
     """Members up to 0.8.0 send none."""
     return [each.get("spread_bytes") or layout.SPREAD_BYTES for each in answers.values()]
@@ -49,7 +53,7 @@ def with_layout(
     elif partition_map.groups == AUTO and settings.partitions > 1 and not has_spares:
         more = (
             f"With groups auto, they share one Raft log after {SHARE_AFTER_SECONDS / 60:g} minutes "
-            f"under {layout.share_bytes(_limits_bytes(answers)) >> 20:,} MiB."
+            f"under {_size(layout.share_bytes(_limits_bytes(answers)))}."
         )
     else:
         return summary
@@ -76,7 +80,7 @@ def layout_notes(
         return
     start = f"groups is {wanted}"
     if is_large:
-        start += f", and {size_bytes >> 20:,} MiB are too much for one Raft log"
+        start += f", and {_size(size_bytes)} are too much for one Raft log"
     if blockers := _blockers(verdicts, answers, is_shared):
         why = "; ".join(f"{name} {each}" for name, each in sorted(blockers.items()))
         yield f"{start}: the switch waits, because {why}"

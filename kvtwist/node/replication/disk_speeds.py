@@ -25,6 +25,8 @@ SLOW_READS_SECONDS: Final = 0.4
 """Slow reads end the leadership sooner than slow syncs, because their requests are refused."""
 IDLE_SECONDS: Final = 2.0
 """After so long without a read, a slow disk counts as fast, so that it gets another chance."""
+REPORT_SECONDS: Final = 300.0
+"""A member reports the speed of its reads for so long after they have saturated its disk."""
 
 
 class DiskSpeed(NamedTuple):
@@ -32,7 +34,7 @@ class DiskSpeed(NamedTuple):
 
     :ivar is_slow: also for a starved member, so that no release hands leaderships to it.
     :ivar fixed_ms: the part of *sync_ms* that less load would not save.
-    :ivar record_us: `ReadLoad.record_seconds`.
+    :ivar record_us: the microseconds for each record when reads last saturated it; else 0.
     """
 
     sync_ms: int = 0
@@ -59,7 +61,8 @@ class DiskSpeeds:
         self._store = store
         self._events = events
         self._judge, self._read_judge = DiskJudge(), DiskJudge(SLOW_READS_SECONDS)
-        self.slow_record_us = self._record_us = 0
+        self.slow_record_us = self._record_us = self._read_count = 0
+        self._read_at = self._saturated_at = 0.0
         self._measured_at = self._looked_at = 0.0
         self.slow_members: set[str] = set()
         self.commit_sync_ms: dict[int, int] = {}
@@ -128,13 +131,21 @@ class DiskSpeeds:
     def _judge_reads(self, now: float, others_us: Sequence[int], lag_ms: int) -> None:
         """Slow reads matter only once they saturate the disk.
 
-        A follower may have read nothing yet, and then looks fast. So the slowest other disk counts,
+        A disk that was not saturated lately looks fast. So the slowest other disk counts,
         or equal disks would pass the leadership around.
         """
         load, judge = self._store.read_load, self._read_judge
-        self._record_us = round(1e6 * load.record_seconds)
-        is_recent = now - load.measured_at < IDLE_SECONDS
-        own_us = self._record_us if load.is_saturated or (judge.is_slow and is_recent) else 0
+        own_us = 0
+        if load.read_count != self._read_count:
+            self._read_count, self._read_at = load.read_count, now
+            record_us = round(1e6 * load.record_seconds)
+            if load.is_saturated or not record_us:
+                self._record_us, self._saturated_at = record_us, now
+            own_us = record_us if load.is_saturated or judge.is_slow else 0
+        elif now - self._read_at < IDLE_SECONDS:
+            return  # nothing new is known
+        if now - self._saturated_at > REPORT_SECONDS:
+            self._record_us = 0
         slowest_ms = [_as_sync_ms(max(others_us))] if others_us else []
         judge.measured(now, _as_sync_ms(own_us), slowest_ms, lag_ms=lag_ms)
         self.slow_record_us = (own_us or self.slow_record_us) if judge.is_slow else 0

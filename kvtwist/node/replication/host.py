@@ -187,8 +187,17 @@ class ReplicaHost:
         self.replicas.sync(is_numbered).addErrback(lambda failure: failure.trap(KvtwistError))
 
     def _tick(self, number: int) -> None:
+        for id, replica in self.replicas.all().items():
+            if replica.is_pacing and not self._has_majority(self.groups[id], replica, self._name):
+                replica.stop_pacing()
         self.on_tick(number)
         self.after_tick(number)
+
+    def _has_majority(self, group: Group, replica: Replica, without: str = "") -> bool:
+        """Whether a majority of the voters is alive, not counting the member *without*."""
+        names = [group.member_of(voter) or "" for voter in replica.raft.configuration.voters]
+        alive = [name for name in names if name != without and self.is_alive(name)]
+        return len(alive) >= majority(len(names))
 
     def is_alive(self, name: str) -> bool:
         """Whether *name* has sent a message within an election timeout."""
@@ -380,8 +389,8 @@ class ReplicaHost:
         return shares | ({self._name: self.cpu.report.share} if self.cpu.is_starved else {})
 
     def exchange_matches(self, told: Iterable[Match]) -> tuple[Match, ...]:
-        """Note how far the voters are by the word of other leaders, and return what the leaders
-        here know. So all replicas keep the entries that an absent voter needs."""
+        """Note the matches that other leaders have sent, and return those of the leaders on this
+        node. So all replicas keep the entries that an absent voter needs."""
         for match in told:
             if (replica := self.replicas.all().get(match.group)) is not None:
                 replica.note_match(match.replica, match.last_index)
@@ -407,9 +416,7 @@ class ReplicaHost:
                 replica.suspect()
         for group, replica in self.led_groups():
             replica.raft.ask_last(group.replica_of(name) or 0)
-            voters = replica.raft.configuration.voters
-            alive = sum(self.is_alive(group.member_of(voter) or "") for voter in voters)
-            if alive < majority(len(voters)):
+            if not self._has_majority(group, replica):
                 replica.wake()
 
     def _node_returned(self, name: str) -> None:

@@ -67,7 +67,7 @@ class Gossip(amp.Command):
       `kvtwist.wire.codecs.swim_codec`.
     * ``sync_ms`` and ``is_slow`` (optional): as in `Status`.
     * ``fixed_ms`` (optional): the part of ``sync_ms`` that less load would not save.
-    * ``record_us`` (optional): the microseconds that its last reads took for each record, if slow.
+    * ``record_us`` (optional): the microseconds for each record, if reads have saturated its disk.
     * ``is_ready`` (optional): the sender would soon apply a seal.
     * ``sealed`` (optional): three numbers, as in `kvtwist.core.controller.seen.Sealed`.
     * ``lagging`` (optional): the replicas that do not keep up with the shared log, which the sender

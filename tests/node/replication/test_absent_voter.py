@@ -182,6 +182,56 @@ class EachTests(DurableCase):
         self.assertLess(max(took[:-1]), 0.05)
         self.assertTrue(all(each.applied_index >= missed[each.group] for each in led))
 
+    def begin_a_slow_replay(self):
+        """Node-3 then has the whole log, and needs ten seconds to apply it."""
+        self.result(self.client.change_map("set", "leaders", "node:node-1"))
+        self.cluster.run(5)
+        self.cluster.crash(3)
+        for key in KEYS[:400]:
+            self.result(self.client.delete(key))
+        self.start(3)
+        self.cluster.go_cold(3)
+        self.cluster.disks[3].record_seconds = 0.03
+        self.cluster.run(2)
+        self.assertTrue(any(each.is_pacing for each in self.data_replicas(3)))
+
+    def test_commits_do_not_wait_for_the_replay_beside_a_stalled_disk(self):
+        self.begin_a_slow_replay()
+        self.cluster.disks[2].slow_seconds = 100
+        for timeout_seconds in (0.5, 0.05):
+            self.result(
+                self.client.with_timeout(timeout_seconds).put_many(dict.fromkeys("abcdefgh", ""))
+            )
+
+    def test_nor_beside_a_dead_node(self):
+        """The leader may be unable to send the new entries before the old ones are acknowledged."""
+        self.begin_a_slow_replay()
+        self.cluster.crash(2)
+        self.cluster.run(1)
+        self.assertFalse(any(each.is_pacing for each in self.data_replicas(3)))
+        self.assertTrue(any(each.is_replaying for each in self.data_replicas(3)))
+
+    def test_followers_begin_to_hold_under_steady_writes(self):
+        """What the leader tells is then always older than their short logs."""
+
+        def write_steadily(seconds):
+            for _ in range(10 * seconds):
+                some = {b"new-%d" % next(self.numbers): bytes(4 * KIB) for _ in range(16)}
+                self.result(self.client.put_many(some))
+                self.wanted |= some
+                self.cluster.run(0.1)
+
+        self.result(self.client.change_map("set", "leaders", "node:node-1"))
+        self.cluster.run(5)
+        self.patch(compaction, "REPLAY_DATA_BYTES_MIN", 100 * MIB)
+        write_steadily(3)
+        self.patch(compaction, "REPLAY_DATA_BYTES_MIN", MIB)
+        write_steadily(4)
+        self.cluster.crash(3)
+        write_steadily(2)
+        self.cluster.crash(1)
+        self.assertEqual(self.copies_until_it_is_back(), 0)
+
     def test_a_node_that_was_frozen_is_not_ready_during_its_replay(self):
         self.cluster.crash(3)
         self.start(3)

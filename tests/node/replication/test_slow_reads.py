@@ -8,6 +8,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.logger import LogLevel
 
 from kvtwist.client import Client, Get
+from kvtwist.core.ring import partition_of
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
@@ -160,6 +161,10 @@ class ThreeNodesTests(SlowReadsCase):
     def test_one_slow_disk_fails_no_call(self):
         """The node also falls behind as a follower, and that holds up no request."""
         clients, slow = [self.connect(5.0) for _ in range(20)], self.leader()
+        self.slow_down(slow % 3 + 1, rate=20)  # an earlier slow read elsewhere must not hide it
+        self.result(self.client.delete(KEYS[0]))
+        self.cluster.run(1)
+        self.cluster.disks[slow % 3 + 1].record_seconds = 0
         self.slow_down(slow, rate=40)
         outcomes = self.offer(clients, RATE, 10, self.get_or_put)
         self.assertIn(f"the disk of node-{slow} reads only 4", str(self.status()))
@@ -169,6 +174,13 @@ class ThreeNodesTests(SlowReadsCase):
         self.cluster.disks[slow].record_seconds = 0
         self.cluster.run(20)
         self.assertEqual(self.leader(), slow)
+
+    def test_one_late_read_is_no_slow_disk(self):
+        leader = self.leader()
+        self.slow_down(leader, rate=1)
+        self.result(self.client.get(next(key for key in KEYS if not partition_of(key, 16))))
+        self.cluster.run(2)
+        self.assertEqual((self.leader(), self.status()["summary"]["level"]), (leader, "good"))
 
     def test_equal_disks_do_not_pass_the_leadership_around(self):
         clients, before = [self.connect(1.0) for _ in range(5)], self.handovers()

@@ -3,7 +3,10 @@
 It can store such entries much faster than it can apply them. If it acknowledged them at once, they
 would pile up in its memory. The leader would also take it for current and hand it the leadership,
 and clients would then wait for the rest of the replay. So it acknowledges a missed entry only when
-it has applied it. No commit waits for such an entry, and Raft tolerates any delay of a message.
+it has applied it. Raft tolerates any delay of a message.
+
+That delays the acknowledgements of later entries too. So the pacing ends as soon as commits may
+need this follower.
 """
 
 from __future__ import annotations
@@ -15,7 +18,9 @@ from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 
 REPLAY_TICKS: Final = 20
-"""A follower that needs one to two times so long for missed entries is not merely slow."""
+"""Missed entries are overdue if they are not applied within this time, or at most twice that."""
+STALL_TICKS: Final = 4
+"""If the others commit no entry of this log for so long, the leader needs this follower."""
 
 
 class MissedEntries:
@@ -28,21 +33,33 @@ class MissedEntries:
     def __init__(self, log: Log) -> None:
         self._log = log
         self._last_index = 0  # of the last entry that was committed before it reached this log
+        self._paced_index = 0  # the same, but 0 once the leader has needed this follower
         self._noted_index = self.overdue_index = 0
+        self._commit_index = self._stalled_ticks = 0
         self.delayed: deque[AppendResponse] = deque()
 
     def note(self, request: AppendRequest, last_index: int) -> None:
         """*request* was valid, and has arrived when the log ended at *last_index*."""
         if request.commit > last_index:
-            self._last_index = request.commit
+            self._last_index = self._paced_index = request.commit
 
     def tick(self, number: int) -> None:
         if number % REPLAY_TICKS == 0:
             self.overdue_index, self._noted_index = self._noted_index, self._last_index
+        log = self._log
+        is_stalled = self._commit_index == log.commit_index < log.last_index
+        self._stalled_ticks = self._stalled_ticks + 1 if is_stalled else 0
+        self._commit_index = log.commit_index
+        if self._stalled_ticks >= STALL_TICKS:
+            self.stop_pacing()
+
+    def stop_pacing(self) -> None:
+        """Delay nothing, until further entries arrive that are committed already."""
+        self._paced_index = 0
 
     def delays(self, response: AppendResponse, applied_index: int) -> bool:
         """Whether *response* must wait. It never waits for a further message of the leader."""
-        missed_index = min(response.index, self._last_index, self._log.commit_index)
+        missed_index = min(response.index, self._paced_index, self._log.commit_index)
         return applied_index < missed_index and not response.rejected
 
     def take_due(self, applied_index: int) -> list[AppendResponse]:

@@ -103,7 +103,8 @@ class Compaction:
         self._copy_bytes = copy_bytes
         self._urgent_bytes = self._replay_bytes = 0  # its own part of `held_logs`
         self._matches: dict[int, int] = {}
-        self._assumed_match = raft.log.compacted_index
+        self._assumed_matches: dict[int, int] = {}
+        self._loaded_index = raft.log.compacted_index
         self._log_bytes = 0
         self._ticks = 0
         self._last_message_tick: dict[int, int] = {}
@@ -151,15 +152,26 @@ class Compaction:
         own = {raft.replica: raft.log.durable_index}
         known = own | {id: each.match for id, each in raft.progress().items()}
         for replica, index in known.items():
-            self.note_match(replica, min(index, raft.commit_index))
+            self._raise_match(replica, min(index, raft.commit_index))
         return self._matches
 
     def note_match(self, replica: int, index: int) -> None:
-        """The log of *replica* has the committed entry at *index*. 0 says nothing."""
+        """The leader says that the log of *replica* has the committed entry at *index*.
+
+        That news is a second old. If the voter makes progress, it is probably further, so it may be
+        served by a log that has already dropped that entry.
+        """
+        compacted_index = self._raft.log.compacted_index
+        if 0 < self._matches.get(replica, 0) < index < compacted_index:
+            self._assumed_matches[replica] = compacted_index
+        self._raise_match(replica, index)
+
+    def _raise_match(self, replica: int, index: int) -> None:
         voters = self._raft.configuration.voters
         if replica in voters and index > self._matches.get(replica, 0):
             if replica not in self._matches:
                 self._matches = {id: each for id, each in self._matches.items() if id in voters}
+                self._assumed_matches.clear()
             self._matches[replica] = index
 
     def _is_large(self) -> bool:
@@ -211,7 +223,8 @@ class Compaction:
             matches = self.matches()
             for replica in configuration.voters:
                 if replica != raft.replica and replica not in self.standing_back:
-                    wanted.append((matches.get(replica, self._assumed_match), _Hold.REPLAY))
+                    index = matches.get(replica, self._loaded_index)
+                    wanted.append((max(index, self._assumed_matches.get(replica, 0)), _Hold.REPLAY))
         return [each for each in wanted if each[0] >= compacted_index]  # else it is too late
 
     def _is_active(self, replica: int) -> bool:
