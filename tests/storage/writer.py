@@ -27,6 +27,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules
 from kvtwist.core.cluster.groups import EACH, group_of
 from kvtwist.core.cluster.topology import ClusterSettings, Member
+from kvtwist.core.controller.layout import SPREAD_BYTES
 from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.core.state.commands import NO_SESSION, Command, Write
@@ -128,6 +129,7 @@ class Writer:
             host=host,
             revocations=Revocations(self._cluster, shared["storage"], None),
             first_layout=EACH,
+            spread_bytes=SPREAD_BYTES,
             **shared,
         )
         self._partitions = RaftPartitions(reactor, NAME, host, store, transport)

@@ -1045,7 +1045,7 @@ class ViewTests(SnapshotCase):
         self.assertIs(departure.reader, outgoing)
         self.group.run(8.0)
         self.assertIsNone(departure.reader)
-        self.assertIsNone(outgoing._pieces)
+        self.assertIsNone(outgoing._chunks)
 
     def test_a_full_disk(self) -> None:
         """Views are closed when the disk is full. Later the transfer starts again."""
