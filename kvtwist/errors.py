@@ -448,6 +448,8 @@ class NoAnswer(OutcomeUnknown):
     code = ""
     is_overtaken = False
     """Whether the node has answered another request in the second half of the wait."""
+    is_cut_short = False
+    """Whether earlier steps of the call had left the request less time than a round trip."""
 
 
 class NodeFault(OutcomeUnknown):

@@ -48,6 +48,8 @@ class Pace(NamedTuple):
 def lesson_of(error: KvtwistError) -> Lesson:
     """What *error* says about the node that was asked. A *useless* one has not reached the leader
     of one partition: it may be cut off from the other nodes, and not from this client (R9)."""
+    if isinstance(error, NoAnswer) and error.is_cut_short:
+        return "nothing"
     if isinstance(error, NoAnswer) and not error.is_overtaken:
         return "silent"
     if isinstance(error, NotLeader):

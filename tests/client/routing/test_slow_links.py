@@ -5,10 +5,12 @@ from collections import Counter
 from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Client
+from kvtwist.client import Client, Get
+from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Connection
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
+from tests.durable import DurableCase
 from tests.engines.gateways import Gateways
 
 KEYS = [b"key-%d" % at for at in range(400)]
@@ -78,3 +80,17 @@ class SlowLinkTests(SynchronousTestCase):
         counts = self.count_requests()
         self.cluster.run(10.0)
         self.assertEqual((counts[commands.DescribeTopology], mirror.is_in_sync), (0, True))
+
+
+class CutShortTests(DurableCase):
+    size, partitions = 3, 8
+
+    def test_a_read_that_ran_out_of_time_does_not_mislead_the_next(self):
+        network = self.cluster.network
+        network.delay_seconds = lambda *ends: 0.2 if CLIENT_IP in ends else 0.001
+        self.cluster.run(15)
+        self.result(self.client.put_many(dict.fromkeys(KEYS[:40], "v")))
+        first = self.client.with_timeout(0.6).transaction(*map(Get, KEYS[:20]))
+        self.assertRaises(KvtwistError, self.result, first)  # it needs two round trips of 0.4 s
+        second = self.client.with_timeout(1.0).transaction(*map(Get, KEYS[20:40]))
+        self.assertEqual([each.value for each in self.result(second)], [b"v"] * 20)
