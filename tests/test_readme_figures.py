@@ -47,6 +47,11 @@ class FigureTests(SynchronousTestCase):
             [rates], [ratios] = measured("Throughput", row), measured("Throughput", row, word=-1)
             self.assert_has(rates[0], ratios[0], rates[3], ratios[3])
 
+    def test_a_million_keys(self):
+        for row in ("Puts a second", "Gets a second"):
+            [rates], [ratios] = (measured("A million keys", row, word=at) for at in (0, -1))
+            self.assert_has(rates[0], ratios[0], rates[2], ratios[2])
+
     def test_the_limit_of_the_shared_log(self):
         [rates] = measured("Throughput", "Transaction, 64 in flight")
         self.assert_has(str(SPREAD_BYTES >> 20), rates[2])
