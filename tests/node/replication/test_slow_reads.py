@@ -175,6 +175,15 @@ class ThreeNodesTests(SlowReadsCase):
         self.cluster.run(20)
         self.assertEqual(self.leader(), slow)
 
+    def test_reads_of_several_seconds_are_no_idle_disk(self):
+        clients, slow = [self.connect(5.0) for _ in range(5)], self.leader()
+        self.slow_down(slow, rate=2)
+        leaders = set()
+        for _ in range(6):
+            self.offer(clients, 20, 5)
+            leaders.add(self.leader())
+        self.assertTrue(leaders - {slow})
+
     def test_one_late_read_is_no_slow_disk(self):
         leader = self.leader()
         self.slow_down(leader, rate=1)

@@ -5,8 +5,8 @@ would pile up in its memory. The leader would also take it for current and hand 
 and clients would then wait for the rest of the replay. So it acknowledges a missed entry only when
 it has applied it. Raft tolerates any delay of a message.
 
-That delays the acknowledgements of later entries too. So the pacing ends as soon as commits may
-need this follower.
+That delays the acknowledgements of later entries too. So the pacing ends when the other voters are
+known to lack a majority, or when an entry that this follower has stays uncommitted.
 """
 
 from __future__ import annotations
