@@ -175,14 +175,15 @@ class ThreeNodesTests(SlowReadsCase):
         self.cluster.run(20)
         self.assertEqual(self.leader(), slow)
 
-    def test_reads_of_several_seconds_are_no_idle_disk(self):
+    def test_a_read_that_hangs_is_no_recovery(self):
         clients, slow = [self.connect(5.0) for _ in range(5)], self.leader()
-        self.slow_down(slow, rate=2)
-        leaders = set()
-        for _ in range(6):
-            self.offer(clients, 20, 5)
-            leaders.add(self.leader())
-        self.assertTrue(leaders - {slow})
+        speeds = partitions_of(self.cluster.nodes[slow])._host.disk_speeds
+        self.slow_down(slow, rate=10)
+        self.offer(clients, 100, 6, self.get_or_put)
+        self.assertTrue(speeds.slow_record_us)
+        self.cluster.disks[slow].record_seconds = 1000
+        self.offer(clients, 10, 30, self.get_or_put)
+        self.assertTrue(speeds.slow_record_us)
 
     def test_one_late_read_is_no_slow_disk(self):
         leader = self.leader()
