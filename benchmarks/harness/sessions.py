@@ -20,7 +20,7 @@ from urllib.request import urlopen
 
 from harness import generator
 from harness.databases import start_etcd
-from harness.machine import disk_written_bytes, take_peak_rss_bytes
+from harness.machine import disk_read_bytes, disk_written_bytes, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.restored import LONG_TTL_SECONDS, finish, kvcli
 from harness.script import Failed
@@ -183,12 +183,16 @@ def reboot(store: Store, seconds: float, missed: int) -> Figures:
     store.servers[-1].signal(signal.SIGTERM)
     store.servers[-1].wait()
     time.sleep(ABSENT_SECONDS)
+    staying = store.servers[0].pid
+    before = disk_written_bytes(staying)
     store.load.ask(f"counted {MISSED_VALUE_BYTES} {IN_FLIGHT} {missed}")
     store.load.sample(generator.FILL_SECONDS_MAX)
     yield from disturbance("catch-up", store, store.restart)
     yield "  it writes, MB", disk_written_bytes(pid := store.servers[-1].pid) / 1e6
     if isinstance(store, Kvtwist):
         yield "  of that in compactions, MB", disk_written_bytes(pid, "rocksdb:low") / 1e6
+    yield "  it reads, MB", disk_read_bytes([pid]) / 1e6
+    yield "  one that stayed writes, MB", (disk_written_bytes(staying) - before) / 1e6
     yield "  largest server, MB", largest_mb(store)
     time.sleep(seconds)  # until the leaders are back in place
     yield from disturbance("backup", store, store.backup)

@@ -183,7 +183,7 @@ class CommandTests(SynchronousTestCase):
                 "Gossip": [
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
                     "fixed_ms", "is_ready", "sealed", "lagging", "spread_bytes", "cpu_share",
-                    "wants_shares", "is_starved", "record_us", "matches",
+                    "wants_shares", "is_starved", "record_us", "matches", "stalled",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],

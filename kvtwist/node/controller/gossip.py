@@ -64,6 +64,7 @@ class Report(NamedTuple):
     spread_bytes: int | None = None
     cpu: CpuReport = CpuReport()
     matches: tuple[Match, ...] = ()
+    stalled: tuple[int, ...] = ()
 
 
 class MapGossip:
@@ -165,6 +166,7 @@ class MapGossip:
             "wants_shares": report.cpu.wants_shares or None,
             "is_starved": report.cpu.is_starved or None,
             "matches": [number for each in self.matches[:MATCHES_MAX] for number in each] or None,
+            "stalled": report.stalled or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -233,6 +235,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
     share = arguments.get("cpu_share")  # members up to 0.8.0 send none
+    stalled = topology.groups.keys() & (arguments.get("stalled") or ())
     own = Report(
         disk=disk,
         is_ready=bool(arguments.get("is_ready")),
@@ -245,6 +248,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
             bool(arguments.get("is_starved")),
         ),
         matches=_checked_matches(name, arguments.get("matches") or (), topology),
+        stalled=tuple(sorted(id for id in stalled if topology.groups[id].replica_of(name))),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves

@@ -56,6 +56,8 @@ HAND_OVER_SECONDS_MAX: Final = 1.0
 BALANCED_SYNC_MS_MAX: Final = 200
 """On slower disks a transfer stops writes for seconds, which an even load is not worth."""
 STUCK_SECONDS: Final = 3.0
+STALL_TICKS: Final = 4
+"""A leader that commits nothing for so long needs the followers that replay."""
 HASTY_TICKS: Final = 20
 """Members get the map of a new layout at different times, and drop requests for votes till then."""
 _POLL_SECONDS: Final = 0.02
@@ -187,17 +189,13 @@ class ReplicaHost:
         self.replicas.sync(is_numbered).addErrback(lambda failure: failure.trap(KvtwistError))
 
     def _tick(self, number: int) -> None:
-        for id, replica in self.replicas.all().items():
-            if replica.is_pacing and not self._has_majority(self.groups[id], replica, self._name):
-                replica.stop_pacing()
         self.on_tick(number)
         self.after_tick(number)
 
-    def _has_majority(self, group: Group, replica: Replica, without: str = "") -> bool:
-        """Whether a majority of the voters is alive, not counting the member *without*."""
+    def _has_majority(self, group: Group, replica: Replica) -> bool:
+        """Whether a majority of the voters is alive."""
         names = [group.member_of(voter) or "" for voter in replica.raft.configuration.voters]
-        alive = [name for name in names if name != without and self.is_alive(name)]
-        return len(alive) >= majority(len(names))
+        return sum(map(self.is_alive, names)) >= majority(len(names))
 
     def is_alive(self, name: str) -> bool:
         """Whether *name* has sent a message within an election timeout."""
@@ -401,6 +399,26 @@ class ReplicaHost:
                 for id, index in replica.matches().items()
             ]
         )
+
+    def stalled_groups(self) -> tuple[int, ...]:
+        """Return the groups whose leaders on this node need a follower that may be replaying."""
+        replicas = self.replicas.all().values()
+        stalled = [each for each in replicas if each.stalled_ticks >= STALL_TICKS]
+        return tuple([each.group for each in stalled if self._needs_replayer(each)])
+
+    def _needs_replayer(self, replica: Replica) -> bool:
+        """Slow disks may explain a stall. Only a follower that lacks committed entries replays."""
+        sync_seconds = self.disk_speeds.commit_sync_ms.get(replica.group, 0) / 1000
+        raft = replica.raft
+        return replica.stalled_ticks >= STALL_TICKS + 2 * sync_seconds / TICK_SECONDS and any(
+            each.match < raft.commit_index for each in raft.progress().values()
+        )
+
+    def stop_pacing(self, groups: Iterable[int]) -> None:
+        """Another node has reported these `stalled_groups`."""
+        for id in groups:
+            if (replica := self.replicas.all().get(id)) is not None and replica.is_pacing:
+                replica.stop_pacing()
 
     def note_stalls(self, tick: int) -> None:
         self._stalls.look(tick, self.led_groups())

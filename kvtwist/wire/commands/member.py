@@ -77,6 +77,8 @@ class Gossip(amp.Command):
       `kvtwist.core.controller.starvation.CpuReport`.
     * ``matches`` (optional): triples of a group that the sender leads, a voter, and a committed
       index that the voter's log reaches. Small groups are left out.
+    * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
+      that replay must then acknowledge entries at once.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -97,6 +99,7 @@ class Gossip(amp.Command):
         (b"is_starved", amp.Boolean(optional=True)),
         (b"record_us", Natural(optional=True)),
         (b"matches", Numbers(optional=True)),
+        (b"stalled", Numbers(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

@@ -203,12 +203,50 @@ class EachTests(DurableCase):
                 self.client.with_timeout(timeout_seconds).put_many(dict.fromkeys("abcdefgh", ""))
             )
 
+    def test_nor_while_it_has_only_committed_entries(self):
+        """Then only the leader can know that commits wait."""
+        self.result(self.client.change_map("set", "leaders", "node:node-1"))
+        self.cluster.run(5)
+        for at in range(2):  # so that the replay is cheaper than a copy
+            self.result(self.client.put_many({b"{a}%d-%d" % (at, n): bytes(MIB) for n in range(8)}))
+        keys = [b"{a}%d" % number for number in range(500)]
+        self.result(self.client.put_many(dict.fromkeys(keys, "")))
+        self.cluster.run(3)
+        self.cluster.crash(3)
+        for key in keys:
+            self.result(self.client.put(key, bytes(24 * KIB)))
+        self.start(3)
+        self.cluster.go_cold(3)
+        self.cluster.disks[3].record_seconds = 0.03
+        self.cluster.run(1.5)
+        (log,) = [each.raft.log for each in self.data_replicas(3) if each.is_pacing]
+        self.assertEqual(log.commit_index, log.last_index)
+        self.cluster.disks[2].slow_seconds = 100
+        self.result(self.client.with_timeout(1).put("{a}", ""))
+
+    def test_slow_disks_do_not_end_the_pacing(self):
+        self.result(self.client.change_map("set", "leaders", "node:node-1"))
+        self.cluster.run(5)
+        for disk in self.cluster.disks.values():
+            disk.slow_seconds = 0.3
+        for _ in range(20):
+            self.put("small", "")
+        self.cluster.crash(3)
+        self.cluster.run(2)
+        host, stalled = partitions_of(self.cluster.nodes[1])._host, []
+        host.after_tick = lambda _: stalled.extend(host.stalled_groups())
+        for _ in range(5):
+            self.put("small", "")
+        self.assertEqual(stalled, [])
+        self.cluster.disks[2].slow_seconds = 100
+        self.client.put("small", "").addErrback(lambda _: None)
+        self.cluster.run(2)
+        self.assertTrue(stalled)
+
     def test_nor_beside_a_dead_node(self):
-        """The leader may be unable to send the new entries before the old ones are acknowledged."""
         self.begin_a_slow_replay()
         self.cluster.crash(2)
-        self.cluster.run(1)
-        self.assertFalse(any(each.is_pacing for each in self.data_replicas(3)))
+        self.result(self.client.with_timeout(0.5).put_many(dict.fromkeys("abcdefgh", "")))
         self.assertTrue(any(each.is_replaying for each in self.data_replicas(3)))
 
     def test_followers_begin_to_hold_under_steady_writes(self):

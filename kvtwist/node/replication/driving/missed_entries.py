@@ -5,8 +5,8 @@ would pile up in its memory. The leader would also take it for current and hand 
 and clients would then wait for the rest of the replay. So it acknowledges a missed entry only when
 it has applied it. Raft tolerates any delay of a message.
 
-That delays the acknowledgements of later entries too. So the pacing ends when the other voters are
-known to lack a majority, or when an entry that this follower has stays uncommitted.
+That delays the acknowledgements of later entries too. So the pacing ends when the leader reports
+that it cannot commit. The follower cannot see that itself: it may have only committed entries.
 """
 
 from __future__ import annotations
@@ -19,8 +19,6 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 
 REPLAY_TICKS: Final = 20
 """Missed entries are overdue if they are not applied within this time, or at most twice that."""
-STALL_TICKS: Final = 4
-"""If the others commit no entry of this log for so long, the leader needs this follower."""
 
 
 class MissedEntries:
@@ -35,7 +33,6 @@ class MissedEntries:
         self._last_index = 0  # of the last entry that was committed before it reached this log
         self._paced_index = 0  # the same, but 0 once the leader has needed this follower
         self._noted_index = self.overdue_index = 0
-        self._commit_index = self._stalled_ticks = 0
         self.delayed: deque[AppendResponse] = deque()
 
     def note(self, request: AppendRequest, last_index: int) -> None:
@@ -46,12 +43,6 @@ class MissedEntries:
     def tick(self, number: int) -> None:
         if number % REPLAY_TICKS == 0:
             self.overdue_index, self._noted_index = self._noted_index, self._last_index
-        log = self._log
-        is_stalled = self._commit_index == log.commit_index < log.last_index
-        self._stalled_ticks = self._stalled_ticks + 1 if is_stalled else 0
-        self._commit_index = log.commit_index
-        if self._stalled_ticks >= STALL_TICKS:
-            self.stop_pacing()
 
     def stop_pacing(self) -> None:
         """Delay nothing, until further entries arrive that are committed already."""
