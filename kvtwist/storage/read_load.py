@@ -45,6 +45,10 @@ class ReadLoad:
         now = self._began_at if self._open_count else self._seconds()
         return abs(now - self._saturated_at) < SATURATED_SECONDS  # the clock may be set back
 
+    @property
+    def is_reading(self) -> bool:
+        return self._open_count > 0
+
     def begin(self) -> None:
         if not self._open_count:
             self._began_at = self._seconds()

@@ -81,7 +81,7 @@ class Controller:
         # So many more ticks the cluster counts as new, if this node is about to bootstrap it.
         self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
         self._first_layout = "" if first_layout == EACH else first_layout
-        self._stalled_groups: tuple[int, ...] = ()
+        self._waiting_groups: set[int] = set()
         self._spread_bytes = spread_bytes
         self._blockers = Blockers()
         self._seconds = seconds
@@ -166,11 +166,10 @@ class Controller:
             self._gossip.matches = self._host.exchange_matches(told)
             limits = [each.spread_bytes or layout.FIRST_SPREAD_BYTES for _, each in reports]
             self._sealing.look([self._spread_bytes, *limits])
-        for name, each in reports:
-            if each.stalled and self._host.is_alive(name):
-                self._host.stop_pacing(each.stalled)
-        before, self._stalled_groups = self._stalled_groups, self._host.stalled_groups()
-        if is_looking or self._stalled_groups != before:
+        self._host.stop_pacing(self._gossip.needs_follower)
+        waiting = self._host.groups_waiting_for_replay()
+        if is_looking or not waiting <= self._waiting_groups:  # only a new one is urgent
+            self._waiting_groups = waiting
             self._gossip.report(self._report())
         self._reconfiguration.tick()
 
@@ -187,7 +186,7 @@ class Controller:
             sealing.lagging,
             self._spread_bytes,
             self._host.cpu.report,
-            stalled=self._stalled_groups,
+            stalled=frozenset(self._waiting_groups),
         )
 
     def _seen(self) -> Seen:

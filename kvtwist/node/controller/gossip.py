@@ -64,7 +64,7 @@ class Report(NamedTuple):
     spread_bytes: int | None = None
     cpu: CpuReport = CpuReport()
     matches: tuple[Match, ...] = ()
-    stalled: tuple[int, ...] = ()
+    stalled: frozenset[int] | None = frozenset()
 
 
 class MapGossip:
@@ -116,6 +116,11 @@ class MapGossip:
             self._own_report = report
             self._tell_all()
 
+    def needs_follower(self, leader: str, group: int) -> bool:
+        """Whether the member *leader* may be unable to commit. Up to 0.8.0, it would not tell."""
+        report = self.reports.get(leader)
+        return report is not None and (report.stalled is None or group in report.stalled)
+
     def _look(self) -> None:
         """If other nodes answer, but none sends `Gossip`, this node may have been removed."""
         self._tell_all()
@@ -166,7 +171,7 @@ class MapGossip:
             "wants_shares": report.cpu.wants_shares or None,
             "is_starved": report.cpu.is_starved or None,
             "matches": [number for each in self.matches[:MATCHES_MAX] for number in each] or None,
-            "stalled": report.stalled or None,
+            "stalled": sorted(report.stalled or ()),
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -235,7 +240,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
     share = arguments.get("cpu_share")  # members up to 0.8.0 send none
-    stalled = topology.groups.keys() & (arguments.get("stalled") or ())
+    stalled = arguments.get("stalled")
     own = Report(
         disk=disk,
         is_ready=bool(arguments.get("is_ready")),
@@ -248,7 +253,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
             bool(arguments.get("is_starved")),
         ),
         matches=_checked_matches(name, arguments.get("matches") or (), topology),
-        stalled=tuple(sorted(id for id in stalled if topology.groups[id].replica_of(name))),
+        stalled=None if stalled is None else frozenset(topology.groups.keys() & stalled),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves

@@ -142,7 +142,7 @@ class DiskSpeeds:
             if load.is_saturated or not record_us:
                 self._record_us, self._saturated_at = record_us, now
             own_us = record_us if load.is_saturated or judge.is_slow else 0
-        elif load.is_saturated or now - self._read_at < IDLE_SECONDS:
+        elif load.is_reading or now - self._read_at < IDLE_SECONDS:
             return  # nothing new is known
         if now - self._saturated_at > REPORT_SECONDS:
             self._record_us = 0

@@ -56,7 +56,7 @@ HAND_OVER_SECONDS_MAX: Final = 1.0
 BALANCED_SYNC_MS_MAX: Final = 200
 """On slower disks a transfer stops writes for seconds, which an even load is not worth."""
 STUCK_SECONDS: Final = 3.0
-STALL_TICKS: Final = 4
+COMMIT_TICKS_MAX: Final = 4
 """A leader that commits nothing for so long needs the followers that replay."""
 HASTY_TICKS: Final = 20
 """Members get the map of a new layout at different times, and drop requests for votes till then."""
@@ -400,25 +400,26 @@ class ReplicaHost:
             ]
         )
 
-    def stalled_groups(self) -> tuple[int, ...]:
-        """Return the groups whose leaders on this node need a follower that may be replaying."""
+    def groups_waiting_for_replay(self) -> set[int]:
+        """Return the groups whose leaders on this node cannot commit while a follower is behind."""
         replicas = self.replicas.all().values()
-        stalled = [each for each in replicas if each.stalled_ticks >= STALL_TICKS]
-        return tuple([each.group for each in stalled if self._needs_replayer(each)])
+        return {each.group for each in replicas if each.stalled_ticks and self._waits(each)}
 
-    def _needs_replayer(self, replica: Replica) -> bool:
-        """Slow disks may explain a stall. Only a follower that lacks committed entries replays."""
-        sync_seconds = self.disk_speeds.commit_sync_ms.get(replica.group, 0) / 1000
+    def _waits(self, replica: Replica) -> bool:
+        """A commit may take two syncs: one that is under way, and its own."""
+        sync_ticks = self.disk_speeds.commit_sync_ms.get(replica.group, 0) / 1000 / TICK_SECONDS
         raft = replica.raft
-        return replica.stalled_ticks >= STALL_TICKS + 2 * sync_seconds / TICK_SECONDS and any(
-            each.match < raft.commit_index for each in raft.progress().values()
+        return replica.stalled_ticks >= COMMIT_TICKS_MAX + 2 * sync_ticks and any(
+            each.is_alive and each.match < raft.commit_index for each in raft.progress().values()
         )
 
-    def stop_pacing(self, groups: Iterable[int]) -> None:
-        """Another node has reported these `stalled_groups`."""
-        for id in groups:
-            if (replica := self.replicas.all().get(id)) is not None and replica.is_pacing:
-                replica.stop_pacing()
+    def stop_pacing(self, needs_follower: Callable[[str, int], bool]) -> None:
+        """:param needs_follower: gets the member that leads a group, and that group."""
+        for id, replica in self.replicas.all().items():
+            if replica.is_pacing:
+                leader = self.groups[id].member_of(replica.raft.leader)
+                if leader and needs_follower(leader, id):
+                    replica.stop_pacing()
 
     def note_stalls(self, tick: int) -> None:
         self._stalls.look(tick, self.led_groups())

@@ -78,7 +78,7 @@ class Gossip(amp.Command):
     * ``matches`` (optional): triples of a group that the sender leads, a voter, and a committed
       index that the voter's log reaches. Small groups are left out.
     * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
-      that replay must then acknowledge entries at once.
+      that replay must then acknowledge entries at once, as they always do if the field is missing.
     """
 
     arguments: ClassVar[Pairs] = [

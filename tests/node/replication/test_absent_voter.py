@@ -2,6 +2,8 @@
 
 from itertools import count
 
+from twisted.internet.defer import gatherResults
+
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META
 from kvtwist.node.controller.gossip import MapGossip
@@ -224,6 +226,15 @@ class EachTests(DurableCase):
         self.cluster.disks[2].slow_seconds = 100
         self.result(self.client.with_timeout(1).put("{a}", ""))
 
+    def test_nor_under_a_leader_that_would_not_tell(self):
+        """As in 0.8.0."""
+        self.begin_a_slow_replay()
+        arguments = MapGossip._arguments
+        self.patch(MapGossip, "_arguments", lambda *all: arguments(*all) | {"stalled": None})
+        self.cluster.run(1.5)
+        self.cluster.crash(2)
+        self.result(self.client.with_timeout(0.5).put_many(dict.fromkeys("abcdefgh", "")))
+
     def test_slow_disks_do_not_end_the_pacing(self):
         self.result(self.client.change_map("set", "leaders", "node:node-1"))
         self.cluster.run(5)
@@ -232,16 +243,28 @@ class EachTests(DurableCase):
         for _ in range(20):
             self.put("small", "")
         self.cluster.crash(3)
-        self.cluster.run(2)
-        host, stalled = partitions_of(self.cluster.nodes[1])._host, []
-        host.after_tick = lambda _: stalled.extend(host.stalled_groups())
+        for at in range(0, 400, 50):
+            self.result(gatherResults([self.client.delete(key) for key in KEYS[at : at + 50]]))
+        self.start(3)
+        self.cluster.go_cold(3)
+        self.cluster.disks[3].record_seconds = 0.1
+        self.cluster.run(4)
+        pacing = [each for each in self.data_replicas(3) if each.is_pacing]
+        self.assertTrue(pacing)
+        for _ in range(3):
+            self.result(self.client.put_many(dict.fromkeys("abcdefgh", "")))
+        self.assertTrue(all(each.is_pacing for each in pacing))
+
+    def test_a_slow_link_is_no_news_while_nobody_replays(self):
+        self.result(self.client.change_map("set", "leaders", "node:node-1"))
+        self.cluster.run(5)
+        self.miss(MIB)
+        self.cluster.network.delay_seconds = lambda *_: 0.15
+        host, waiting = partitions_of(self.cluster.nodes[1])._host, set()
+        host.after_tick = lambda _: waiting.update(host.groups_waiting_for_replay())
         for _ in range(5):
             self.put("small", "")
-        self.assertEqual(stalled, [])
-        self.cluster.disks[2].slow_seconds = 100
-        self.client.put("small", "").addErrback(lambda _: None)
-        self.cluster.run(2)
-        self.assertTrue(stalled)
+        self.assertEqual(waiting, set())
 
     def test_nor_beside_a_dead_node(self):
         self.begin_a_slow_replay()

@@ -181,6 +181,8 @@ class ThreeNodesTests(SlowReadsCase):
         self.slow_down(slow, rate=10)
         self.offer(clients, 100, 6, self.get_or_put)
         self.assertTrue(speeds.slow_record_us)
+        while speeds._store.read_load.is_saturated:  # it has handed over
+            self.cluster.run(0.05)
         self.cluster.disks[slow].record_seconds = 1000
         self.offer(clients, 10, 30, self.get_or_put)
         self.assertTrue(speeds.slow_record_us)
