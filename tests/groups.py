@@ -40,6 +40,7 @@ REAL_TIME = (
     "tests.chaos.test_network.",
     "tests.client.test_django.",
     "tests.client.test_forms.",
+    "tests.client.test_frozen_time.",
     "tests.client.test_lifetime.",
     "tests.client.test_lock_forms.",
     "tests.client.test_otel.",

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import kvtwist
+from kvtwist.concurrency.real_clock import real_seconds
 
 SECONDS_MAX = 20.0
 TWISTD = (sys.executable, "-P", "-c", "from twisted.scripts.twistd import run; run()")
@@ -95,10 +96,10 @@ class Program:
 
     def wait_for(self, pattern: str, seconds: float | None = None) -> str:
         """Wait until the output contains *pattern*, and return that line."""
-        end = time.monotonic() + (SECONDS_MAX if seconds is None else seconds)
+        end = real_seconds() + (SECONDS_MAX if seconds is None else seconds)
         while (found := re.search(f".*{pattern}.*", self.output)) is None:
             ended = self._process.poll() is not None
-            if ended or time.monotonic() > end:
+            if ended or real_seconds() > end:
                 state = f"ended with {self._process.returncode}" if ended else "still runs"
                 raise AssertionError(f"no {pattern!r}; the process {state}:\n{self.output}")
             time.sleep(0.02)
@@ -106,9 +107,9 @@ class Program:
 
     def wait_for_file(self, path: Path) -> None:
         """Wait until *path* exists."""
-        end = time.monotonic() + SECONDS_MAX
+        end = real_seconds() + SECONDS_MAX
         while not path.exists():
-            if self._process.poll() is not None or time.monotonic() > end:
+            if self._process.poll() is not None or real_seconds() > end:
                 raise AssertionError(f"no {path}:\n{self.output}")
             time.sleep(0.02)
 
@@ -167,9 +168,9 @@ def _frozen_family(pid: int) -> list[int]:
 
 
 def _wait_for_state(pid: int, states: str) -> None:
-    end = time.monotonic() + SECONDS_MAX
+    end = real_seconds() + SECONDS_MAX
     while any(text.rpartition(") ")[2][:1] not in states for text in _of_threads(pid, "stat")):
-        if time.monotonic() > end:
+        if real_seconds() > end:
             raise AssertionError(f"process {pid} reaches none of the states {states}")
         time.sleep(0.001)
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
+from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.kv.loops.selector_thread import with_readers
-from kvtwist.wire.clock import make_monotonic
 
 
 class LoopReactor(AsyncioSelectorReactor):
@@ -22,7 +22,7 @@ class LoopReactor(AsyncioSelectorReactor):
     def __init__(self, loop: AbstractEventLoop) -> None:
         super().__init__(with_readers(loop))
         self.loop = loop
-        make_monotonic(self)
+        self.seconds = real_seconds
 
     def installWaker(self) -> None:
         """Only a started reactor needs one."""

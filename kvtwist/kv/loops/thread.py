@@ -16,6 +16,7 @@ from typing import Any, TypeVar, cast
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.errors import OutcomeUnknown, Unavailable
 from kvtwist.forks import is_unsafe_for_threads, notice_fork
 from kvtwist.kv.log import write_record
@@ -24,6 +25,11 @@ _Result = TypeVar("_Result")
 
 _START_SECONDS = 2.0
 _WAKE_SECONDS = 1.0
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    def time(self) -> float:
+        return real_seconds()
 
 
 class LoopThread:
@@ -139,7 +145,7 @@ class LoopThread:
         with self._starting:
             if self._started is None:
                 # The default event loop of Windows does not work with Twisted.
-                loop, is_running = asyncio.SelectorEventLoop(self._selector()), threading.Event()
+                loop, is_running = _Loop(self._selector()), threading.Event()
                 loop.call_soon(is_running.set)
                 self._number = _thread.start_new_thread(self._run, (loop,))
                 self._started = loop, is_running
