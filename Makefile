@@ -75,11 +75,12 @@ DJANGO := $(VENV)/django
 test-django: $(DJANGO)/installed ## test the task backend and its guide on Django 6; DJANGO_PYTHON
 	@$(SEEDED) $(DJANGO)/bin/python -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin \
 		-o kvtwist_autouse=true tests/django_tasks/contract.py
+	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner
 
 $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
-		--no-compile --editable . 'django==6.*' pytest-django opentelemetry-sdk
+		--no-compile --editable . 'django==6.*' freezegun pytest-django opentelemetry-sdk
 	@touch $@
 
 test-replay: $(FOR_ALL) ## run the last release's own tests on today's package

@@ -1,6 +1,6 @@
-"""Sends an application's clients to the test cluster of `kvtwist.testing.pytest_plugin`.
+"""Sends an application's clients to the nodes of `kvtwist.testing.temporary_cluster`.
 
-The plugin sets `active`, and `VARIABLE` for subprocesses. Outside of tests both are unset.
+That module sets `active`, and `VARIABLE` for subprocesses. Outside of tests both are unset.
 """
 
 from __future__ import annotations

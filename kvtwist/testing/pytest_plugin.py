@@ -9,18 +9,11 @@ pytest does not load it by itself, because all test runs on the machine would be
 
 from __future__ import annotations
 
-import atexit
-import json
-import logging
 import os
-import shutil
 import sys
-import tempfile
-import threading
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from functools import cached_property
 from itertools import count
 from typing import Any, Literal
 from warnings import WarningMessage
@@ -28,23 +21,26 @@ from warnings import WarningMessage
 import pytest
 
 from kvtwist.blocking import Client
-from kvtwist.client import redirects
-from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE, peer_addresses
-from kvtwist.core.address import Address, parse_address
-from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
+from kvtwist.client.client import peer_addresses
+from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
 from kvtwist.testing.processes import Processes
+from kvtwist.testing.temporary_cluster import (
+    EXPORTED,
+    START_SECONDS,
+    VARIABLES,
+    TemporaryCluster,
+    set_variables,
+    start_nodes,
+)
 
 __all__ = ["RealCluster", "kvtwist_client", "kvtwist_cluster"]
 
 _IS_WINDOWS = sys.platform == "win32"
 _NEEDS_UNIX = "kvtwist_cluster needs Linux or macOS: on Windows, use SimulatedCluster"
-_START_SECONDS = 60.0
+_START_OPTION = "the pytest option kvtwist_start_seconds"
 _NO_REDIRECT = "kvtwist_no_redirect"
 """The name of the marker, and of the option in the ini file."""
-_VARIABLES = (redirects.VARIABLE, PEERS_VARIABLE, CERT_VARIABLE, CLUSTER_ID_VARIABLE)
-_EXPORTED = "KVTWIST_TEST_EXPORTED"
-"""Has the earlier and the new value of each variable that a redirection has set, as JSON."""
 _REACHED = "kvtwist_reached"
 """The key under which a worker of pytest-xdist reports the real addresses that it has used."""
 _numbers = count(1)
@@ -57,7 +53,7 @@ class RealCluster:
     :ivar prefix: for the keys of this test. No other test has the same.
     """
 
-    def __init__(self, processes: Processes, start_seconds: float = _START_SECONDS) -> None:
+    def __init__(self, processes: Processes, start_seconds: float = START_SECONDS) -> None:
         self._start_seconds = start_seconds
         self._processes = processes
         self.peers = processes.peers
@@ -81,7 +77,7 @@ class RealCluster:
     def _start(self, *numbers: int) -> None:
         nodes = self._processes.nodes
         dead = [number for number in numbers if nodes[number].status is not None]
-        _start_nodes(self._processes, dead, "is back in cluster", self._start_seconds)
+        start_nodes(self._processes, dead, "is back in cluster", self._start_seconds, _START_OPTION)
 
     def _number(self, name: str) -> int:
         for number in self._processes.nodes:
@@ -90,51 +86,8 @@ class RealCluster:
         raise ValueError(f"there is no node {name!r}: use node-1, node-2 or node-3")
 
 
-def _start_nodes(processes: Processes, numbers: Iterable[int], line: str, seconds: float) -> None:
-    for node in [processes.start(number) for number in numbers]:
-        try:
-            node.wait_for(line, seconds)
-        except AssertionError as error:
-            if node.status is not None:
-                raise
-            raise AssertionError(
-                f"a node did not start in {seconds:g} s: raise the pytest option "
-                f"kvtwist_start_seconds\n{error}"
-            ) from None
-
-
-class _AfterExitHandlers:
-    """Stops the nodes of finished runs after the application's `atexit` handlers have used them.
-
-    A handler of our own would run before those that a ``conftest.py`` has registered earlier. But
-    `atexit` releases the arguments of its handlers only after the last one has run.
-    """
-
-    def __init__(self) -> None:
-        self._pid = os.getpid()
-
-    def __del__(self) -> None:
-        if os.getpid() == self._pid:
-            logging.disable(logging.WARNING)  # open clients would report each lost connection
-            _finished_runs.close()
-
-
-_finished_runs = ExitStack()
-_before_exit = getattr(threading, "_register_atexit", atexit.register)
-"""Calls a function before Python waits for the remaining threads, and runs its exit handlers."""
-
-
-def _stop_at_exit(processes: Processes) -> None:
-    _finished_runs.callback(shutil.rmtree, processes.directory, ignore_errors=True)
-    _finished_runs.callback(processes.close)
-    atexit.register(lambda _: None, _AfterExitHandlers())
-
-
 class _Session:
     """The options and the nodes of one run of pytest.
-
-    Another pytest may have started this one with its redirection, as pytest-xdist does. The
-    addresses that it has replaced stay replaced.
 
     :ivar reached_by_workers: the real addresses that the workers of pytest-xdist have used.
     :ivar changed_variables: those that the present test's redirection has set, each with its
@@ -154,81 +107,22 @@ class _Session:
                 f"kvtwist_autouse contradicts {_NO_REDIRECT}: add -o kvtwist_autouse=false, or "
                 f"mark single tests with pytest.mark.{_NO_REDIRECT}"
             )
-        inherited = redirects.active
-        self._exported = _exported_variables()
-        self._outer_nodes = {*inherited.peers} if inherited else set()
-        self.replaced = _exported_peers() | _addresses(_option(config, "kvtwist_redirect", "args"))
-        self.replaced.update(inherited.replaced if inherited else ())
+        replaced = _addresses(_option(config, "kvtwist_redirect", "args"))
+        self.cluster = TemporaryCluster(replaced, self.start_seconds, _START_OPTION)
         self.reached_by_workers: set[str] = set()
         self.changed_variables: list[tuple[str, str | None, str | None]] = []
-        self._cleanups = ExitStack()
-        config.add_cleanup(self._cleanups.close)
+        config.add_cleanup(self.cluster.close)
         if self.is_autouse:
             if _IS_WINDOWS:
                 raise pytest.UsageError(_NEEDS_UNIX)
             try:
-                self._cleanups.enter_context(self.redirected("test-0:"))
+                self.cluster.redirect_whole_run()
             except AssertionError as error:
                 raise pytest.UsageError(str(error)) from None
-            self._cleanups.callback(_before_exit, self._redirect_again)
-
-    def _redirect_again(self) -> None:
-        """Threads and exit handlers that tests have left behind may make new clients. Until then, a
-        program that has called `pytest.main` uses its own cluster."""
-        if self.processes.directory.exists():  # a later run removes these nodes
-            _finished_runs.enter_context(self.redirected("test-0:"))
-
-    @cached_property
-    def processes(self) -> Processes:
-        _finished_runs.close()  # a program can call `pytest.main` many times
-        # A `TemporaryDirectory` would remove itself in an exit handler, which is too early.
-        processes = Processes(directory=tempfile.mkdtemp(prefix="kvtwist-test-"))
-        self._cleanups.callback(_stop_at_exit, processes)
-        line = f"the cluster version is {CLUSTER_VERSION} now"  # it could not rise after a `kill`
-        _start_nodes(processes, (1, 2, 3), line, self.start_seconds)
-        return processes
-
-    @contextmanager
-    def redirected(self, prefix: str) -> Generator[None]:
-        """Send the application's clients to the nodes, with *prefix* before their keys."""
-        peers = peer_addresses(self.processes.peers)
-        # This unused address tells clients that read our variable from those that were given
-        # `RealCluster.peers`, which apply the prefix themselves.
-        marker = parse_address(f"127.0.0.2:{peers[0].port}")
-        self.replaced |= _exported_peers() - {*peers}  # an import may have loaded a .env file
-        redirect = redirects.Redirect(frozenset({*self.replaced, marker}), peers, prefix.encode())
-        values = {
-            redirects.VARIABLE: redirect.as_text(),
-            PEERS_VARIABLE: f"{self.processes.peers},{marker}",
-            # Not deleted, because the application may read them.
-            **dict.fromkeys({CERT_VARIABLE, CLUSTER_ID_VARIABLE} & os.environ.keys(), ""),
-        }
-        exported = _exported_variables()
-        values[_EXPORTED] = json.dumps({name: [exported[name], values[name]] for name in values})
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(redirects, "active", redirect)
-            for name, value in values.items():
-                patch.setenv(name, value)
-            yield
-
-    @contextmanager
-    def suspended(self) -> Generator[None]:
-        """Let all clients use their own addresses, also those that were redirected before."""
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(redirects, "active", None)
-            patch.setattr(redirects, "is_suspended", True)
-            for name, value in self._exported.items() if self.is_autouse else ():
-                if value is not None:
-                    patch.setenv(name, value)
-                elif name in (redirects.VARIABLE, PEERS_VARIABLE):
-                    patch.delenv(name, raising=False)
-            yield
 
     def reached(self) -> set[str]:
         """Return the real addresses that clients have used without asking for that."""
-        dialed = {address for peers in redirects.dialed.copy() for address in peers}
-        own = set() if self.is_off else (dialed & self.replaced) - self._outer_nodes
-        return {*map(str, own), *self.reached_by_workers}
+        return self.reached_by_workers | (set() if self.is_off else self.cluster.reached())
 
     def may_redirect(self, request: pytest.FixtureRequest) -> bool:
         """Whether neither the option nor the marker turns the redirection off for this test."""
@@ -237,7 +131,7 @@ class _Session:
     @contextmanager
     def noting_variables(self, change: AbstractContextManager[None]) -> Generator[None]:
         """Enter *change*, and add the variables that it sets to `changed_variables`."""
-        before = {name: os.environ.get(name) for name in (*_VARIABLES, _EXPORTED)}
+        before = {name: os.environ.get(name) for name in (*VARIABLES, EXPORTED)}
         with change:
             for name, earlier in before.items():
                 if (value := os.environ.get(name)) != earlier:
@@ -283,22 +177,6 @@ def _addresses(given: object) -> set[Address]:
         raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
 
 
-def _exported_variables() -> dict[str, str | None]:
-    """Return the variables as the user has set them, before any redirection."""
-    values = {name: os.environ.get(name) for name in _VARIABLES}
-    for name, (earlier, redirected) in json.loads(os.environ.get(_EXPORTED, "{}")).items():
-        if values[name] == redirected:
-            values[name] = earlier
-    return values
-
-
-def _exported_peers() -> set[Address]:
-    try:
-        return {*peer_addresses(None)}
-    except ConfigurationError:
-        return set()
-
-
 _SESSION = pytest.StashKey[_Session]()
 _parsers: deque[pytest.Parser] = deque(maxlen=1)
 
@@ -316,7 +194,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("kvtwist").addoption("--kvtwist-no-redirect", action="store_true", help=off)
     parser.addini("kvtwist_redirect", "Addresses to redirect, besides those of KVTWIST_PEERS.")
     parser.addini(
-        "kvtwist_start_seconds", "How long a node may take to start.", default=str(_START_SECONDS)
+        "kvtwist_start_seconds", "How long a node may take to start.", default=str(START_SECONDS)
     )
 
 
@@ -342,9 +220,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
     while changed:
         name, earlier, redirected = changed.pop()
         if os.environ.get(name) == redirected:
-            os.environ.pop(name, None)
-            if earlier is not None:
-                os.environ[name] = earlier
+            set_variables({name: earlier})
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -394,7 +270,7 @@ def _warning(reached: Iterable[str]) -> str:
 def _kvtwist_processes(pytestconfig: pytest.Config) -> Processes:
     if _IS_WINDOWS:
         pytest.skip(_NEEDS_UNIX)
-    return pytestconfig.stash[_SESSION].processes
+    return pytestconfig.stash[_SESSION].cluster.processes
 
 
 @pytest.fixture(autouse=True)
@@ -403,7 +279,7 @@ def _kvtwist_first(request: pytest.FixtureRequest) -> Iterator[None]:
     session = request.config.stash[_SESSION]
     with ExitStack() as stack:
         if not session.may_redirect(request):
-            stack.enter_context(session.noting_variables(session.suspended()))
+            stack.enter_context(session.noting_variables(session.cluster.suspended()))
         elif session.is_autouse or "kvtwist_cluster" in request.fixturenames:
             request.getfixturevalue("kvtwist_cluster")
         yield
@@ -423,7 +299,9 @@ def kvtwist_cluster(
     cluster.restore()
     with ExitStack() as stack:
         if session.may_redirect(request):
-            stack.enter_context(session.noting_variables(session.redirected(cluster.prefix)))
+            stack.enter_context(
+                session.noting_variables(session.cluster.redirected(cluster.prefix))
+            )
         yield cluster
 
 

@@ -45,6 +45,7 @@ NAMES = {
     "kvtwist.redis.tap": "makeService",
     "kvtwist.service": "Node NodeConfig",
     "kvtwist.tap": "Options makeService",
+    "kvtwist.testing.django_runner": "KvtwistRunner",
     "kvtwist.testing.pytest_plugin": "kvtwist_client kvtwist_cluster RealCluster",
     "kvtwist.wire.batches": "CONDITIONS OPERATIONS",
 }
