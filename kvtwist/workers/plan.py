@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist import aio, blocking
+from kvtwist.api.operations import Put
 from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.recipes.queues.typed import TypedQueue
 from kvtwist.recipes.queues.working.scopes import scoped
@@ -94,6 +95,7 @@ def checked_consumer(
     policy: Mapping[str, Any] | None = None,
     pool: PoolOptions | None = None,
     job_scope: Any = None,
+    first_write: Callable[[str, int], Put] | None = None,
 ) -> Consumer:
     """Takes the arguments of ``work``, and raises `TypeError` or `ValueError` as that does."""
     options = checked_options(
@@ -105,7 +107,7 @@ def checked_consumer(
     if isinstance(queue, TypedQueue):
         handle = queue._decoding(handle)
     handle = scoped(handle, job_scope, is_async=isinstance(untyped(queue), aio.Queue))
-    options = replace(options, logs_jobs=True)
+    options = replace(options, logs_jobs=True, first_write=first_write)
     return Consumer(untyped(queue), handle, options, policy or {}, pool or PoolOptions())
 
 

@@ -8,6 +8,7 @@ import os
 import pickle
 import re
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import closing
@@ -22,11 +23,13 @@ from django.core.management import CommandError, call_command
 from django.tasks import default_task_backend, signals, task_backends
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
+from freezegun import freeze_time
 from opentelemetry.sdk.trace import TracerProvider
 
+from kvtwist.blocking.log import thread_log
 from kvtwist.django.management.commands import kvworker
 from kvtwist.django.tasks import KvtwistBackend, loops
-from kvtwist.django.tasks.records import Call, encoded
+from kvtwist.django.tasks.records import Call, encoded, read_history
 from kvtwist.errors import JobFailed, LockLost
 from kvtwist.otel import Telemetry
 from kvtwist.testing.processes import Processes
@@ -106,6 +109,54 @@ def test_a_result(task, kvtwist_client):
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
     assert pickle.loads(pickle.dumps(result)) == result
     assert [b":result:" in each.key for each in kvtwist_client.scan("django:")] == [True]
+
+
+def test_a_task_takes_a_claim_and_one_more_request():
+    calls = []
+    with override_settings(KVTWIST={"timeout_seconds": 30, "on_call": calls.append}):
+        with with_backend():
+            result = shop.echo.enqueue()
+            thread_log.flush()
+            calls.clear()
+            drain()
+        thread_log.flush()
+    own = [each.operation for each in calls if job_id(result).encode() in each.key]
+    assert own == ["batch", "transaction"]
+    assert outcome(result) == ("SUCCESSFUL", 1, [])
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_older_workers_and_readers_find_the_first_attempt(pool, start_worker, kvtwist_client):
+    """They know only the history's key, and cannot rebuild it from the job's note."""
+    result = shop.act.enqueue("hang")
+    worker = start_worker(f"--pool={pool}")
+    pid = worker.wait_for("the task hangs").split()[-1]
+    key = "django:default:kvtwist-queue{django:default}:history:" + job_id(result)
+    (run,) = read_history(kvtwist_client.get(key).value).runs
+    assert run.worker == f"{socket.gethostname()}:{pid}"
+    assert (int(pid) == worker.pid) == (pool == "thread")
+    assert outcome(result) == ("RUNNING", 1, [])
+
+
+def test_a_job_that_its_scope_has_put_back_is_no_attempt_of_the_task():
+    result = shop.act.using(backend="retrying").enqueue("return")
+    drain("--backend=retrying", "--job-scope=tests.django_tasks.shop:refusing_once")
+    assert outcome(result) == ("SUCCESSFUL", 1, [])
+
+
+def test_a_job_without_a_value_leaves_no_history(kvtwist_client):
+    shop.echo.enqueue()
+    kvtwist_client.delete_prefix("django:default:kvtwist-queue{django:default}:data:")
+    drain()
+    assert [*kvtwist_client.scan("django:")] == []
+
+
+def test_a_worker_in_frozen_time():
+    with freeze_time("2024-01-01"):
+        result = shop.echo.enqueue()
+        drain()
+        assert outcome(result) == ("SUCCESSFUL", 1, [])
+    assert result.started_at.year == 2024
 
 
 def test_the_async_methods():

@@ -6,6 +6,7 @@ import signal
 import socket
 import sys
 import threading
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 from asgiref.sync import async_to_sync, sync_to_async
@@ -24,6 +25,13 @@ both = threading.Barrier(2, timeout=30)
 
 class SoldOut(Exception):
     pass
+
+
+@contextmanager
+def refusing_once(job):
+    if job.attempt == 1:
+        raise SoldOut
+    yield
 
 
 def plain():
@@ -59,7 +67,7 @@ def act(context, *steps):
         case "crash":
             os.kill(os.getpid(), signal.SIGKILL)
         case "hang":
-            print("the task hangs", flush=True)
+            print("the task hangs in", os.getpid(), flush=True)
             threading.Event().wait()
         case "return a set":
             return {1}

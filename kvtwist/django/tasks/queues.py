@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote
 
 from django.conf import settings
 
-from kvtwist.api.operations import Delete
+from kvtwist.api.operations import Delete, Put
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
 from kvtwist.django.tasks.framework import find_task, find_task_for, normalize_json, tasks
@@ -117,6 +117,12 @@ class TaskQueue:
                 self._send(tasks.signals.task_finished, failed)  # receivers read sys.exc_info()
             raise
 
+    def first_history(self, job_id: str, pid: int) -> Put:
+        """Return the history of a first attempt, for its claim. That saves a read and a commit."""
+        history = History()
+        history.add(_new_run(pid))
+        return Put(self._key(job_id), encoded(history), HISTORY_TTL_SECONDS)
+
     def task_result(self, job_id: str, call: Call, history: History, status: str) -> Any:
         scheduled = time_of_job(job_id)
         due_seconds = scheduled.timestamp() if scheduled else call.run_after
@@ -150,8 +156,9 @@ class TaskQueue:
         return task.call(*args, **kwargs)
 
     def _begin(self, job: Job) -> History:
-        history = self._history(job.id)
-        run = Run(f"{socket.gethostname()}:{os.getpid()}", time.time())
+        if isinstance(first := job._attempt.first_value, bytes):
+            return read_history(first)
+        history, run = self._history(job.id), _new_run(os.getpid())
         if (history.runs or job.attempt > 1) and (info := self.jobs.show(job.id)):
             history.settle(info)
             run.earlier_failure_at = info.failed_at
@@ -194,6 +201,10 @@ class TaskQueue:
 
     def _key(self, job_id: str) -> bytes:
         return self._histories + job_id.encode()
+
+
+def _new_run(pid: int) -> Run:
+    return Run(f"{socket.gethostname()}:{pid}", time.time())
 
 
 def _time(seconds: float | None) -> datetime | None:

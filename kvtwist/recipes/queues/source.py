@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
@@ -9,6 +10,7 @@ from typing import Final, NamedTuple
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
+from kvtwist.api.operations import Put
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, Refused
@@ -46,6 +48,7 @@ class Source(NamedTuple):
     :ivar layout: has the keys as *kv* names them.
     :ivar root: the same client without a prefix.
     :ivar what: names the queue in errors.
+    :ivar first_write: makes a put for a job's id, which the job's first claim also commits.
     """
 
     kv: KV
@@ -54,6 +57,7 @@ class Source(NamedTuple):
     layout: Layout
     policy: Policy = Policy()
     what: str = ""
+    first_write: Callable[[str], Put] | None = None
 
     @property
     def whole(self) -> Layout:

@@ -101,6 +101,10 @@ class _ProcessSlot:
         child = self._child
         return child is not None and child.is_usable and child.jobs < self._pool.jobs_max
 
+    @property
+    def pid(self) -> int:
+        return self._child.pid if self._child else 0
+
     async def prepare(self) -> None:
         pool, pauses = self._pool, [*RESTART_PAUSES_SECONDS]
         while True:
@@ -206,7 +210,7 @@ class _Child(asyncio.Protocol):
     def start(self, attempt: Attempt) -> Running:
         self.jobs += 1
         self.attempt, self._result, claim = attempt, Deferred(), attempt.claim
-        job = self.jobs, attempt.place, attempt.note.attempt, attempt.value
+        job = self.jobs, attempt.place, attempt.note.attempt, attempt.value, attempt.first_value
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
         return Running(self._result, self.kill, stack=self._stack_at_kill)

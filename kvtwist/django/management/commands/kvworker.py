@@ -184,6 +184,8 @@ def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], l
             timeout_seconds=limits[name],
             pool=pool,
             job_scope=scope,
+            # A scope may end a job before its task begins, which the history must not count.
+            first_write=queue.first_history if scope is None else None,
             grace_seconds=options["grace"],
             until_empty=options["until_empty"],
         )._replace(load=load_task)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from math import inf
 from typing import Any, Protocol
 
@@ -18,6 +19,10 @@ class Slot(Protocol):
 
     @property
     def is_ready(self) -> bool: ...
+    @property
+    def pid(self) -> int:
+        """The process that runs its next handler, while it is ready."""
+
     async def prepare(self) -> None: ...
     def start(self, job: Job) -> Running: ...
     async def abandon(self, returned: Deferred[None], limit_at_seconds: float) -> None:
@@ -117,6 +122,10 @@ class _LocalSlot:
     @property
     def is_ready(self) -> bool:
         return self._abandoned is None
+
+    @property
+    def pid(self) -> int:
+        return os.getpid()
 
     async def prepare(self) -> None:
         if self._abandoned is not None:

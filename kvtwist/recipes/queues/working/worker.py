@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum, auto
@@ -11,7 +12,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
-from kvtwist.api.operations import Duration, checked_seconds
+from kvtwist.api.operations import Duration, Put, checked_seconds
 from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, QueueEmpty, Refused
@@ -55,6 +56,8 @@ class Options:
     logs_jobs: bool = False
     """Whether the jobs that do not fail are logged too."""
     raises_errors: bool = False
+    first_write: Callable[[str, int], Put] | None = None
+    """Like `Source.first_write`, but also gets the id of the process that will run the job."""
 
 
 def checked_options(
@@ -187,6 +190,9 @@ class Worker:
             raise self._error
 
     async def _serve(self, slot: Slot) -> None:
+        source = self._source
+        if (write := self._options.first_write) is not None:
+            source = source._replace(first_write=lambda job_id: write(job_id, slot.pid))
         try:
             with suppress(CancelledError):
                 while not self._is_stopping:
@@ -194,7 +200,7 @@ class Worker:
                         await self._until(Phase.DRAINING, Deferred.fromCoroutine(slot.prepare()))
                         continue
                     attempt = await self._until(
-                        Phase.DRAINING, Deferred.fromCoroutine(self._take())
+                        Phase.DRAINING, Deferred.fromCoroutine(self._take(source))
                     )
                     if attempt is None:
                         self._enter(Phase.GRACE)
@@ -212,10 +218,10 @@ class Worker:
             raise
         await slot.close()
 
-    async def _take(self) -> Attempt | None:
+    async def _take(self, source: Source) -> Attempt | None:
         """Return the next job, or ``None`` if the queue is empty and that ends the work."""
         if not self._options.until_empty:
-            while (attempt := await self._next_job(inf)) is None:
+            while (attempt := await self._next_job(source, inf)) is None:
                 pass
             return attempt
         may_be_empty = self._options.concurrency == 1  # several slots first share their scans
@@ -223,7 +229,7 @@ class Worker:
             is_last = may_be_empty and not self._seeking and not self.activity.running
             started, self._seeking = self._started, self._seeking + 1
             try:
-                attempt = await self._next_job(0.0 if is_last else PATIENT_SECONDS)
+                attempt = await self._next_job(source, 0.0 if is_last else PATIENT_SECONDS)
             finally:
                 self._seeking -= 1
             if attempt is not None:
@@ -242,9 +248,9 @@ class Worker:
             return not await known.finder.has_job_behind_delayed(where)
         return False
 
-    async def _next_job(self, wait_seconds: float) -> Attempt | None:
+    async def _next_job(self, source: Source, wait_seconds: float) -> Attempt | None:
         """Claim a job, and wait through an outage. At its end, this may return ``None`` early."""
-        source, kv, is_probing = self._source, self._kv, False
+        kv, is_probing = self._kv, False
         for tries in count():
             try:  # in an outage the slot that has logged it does not wait, and so logs its end
                 seconds = 0.0 if is_probing else wait_seconds
