@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from copy import copy
 from datetime import timedelta
 from hashlib import sha256
 from itertools import islice
@@ -13,12 +14,21 @@ from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, checked_seconds
-from kvtwist.blocking import Condition, Increment, Record
+from kvtwist.blocking import Client, Condition, Increment, Record
 from kvtwist.django.cache_values import MISSING, decode, encode, is_entry, is_int64
+from kvtwist.django.circuit_breaker import OUTAGE_ERRORS, CircuitBreaker
 from kvtwist.django.clients import shared_client
-from kvtwist.errors import ConditionsFailed, ManyFailed, NotANumber, TooLarge, VersionMismatch
+from kvtwist.errors import (
+    ConditionsFailed,
+    KvtwistError,
+    ManyFailed,
+    NotANumber,
+    TooLarge,
+    VersionMismatch,
+)
 
 __all__ = ["KvtwistCache"]
 
@@ -33,19 +43,30 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
     """A cache whose keys begin with ``django:cache:KEY_PREFIX:``, whatever its ``KEY_FUNCTION``.
 
     An entry with a wrong signature (`kvtwist.django.cache_values`) is a miss.
+
+    With the option ``IGNORE_EXCEPTIONS``, reads miss and sets are skipped during an outage. All
+    other methods raise, because their callers rely on the effect.
     """
 
     def __init__(self, location: str | Iterable[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         given = params.get("OPTIONS", {})
         options = {name: given[name] for name in given if name not in CULLING_OPTIONS}
+        ignores = options.pop("IGNORE_EXCEPTIONS", False)
+        if ignores not in (True, False, None):
+            raise ImproperlyConfigured(f"IGNORE_EXCEPTIONS is True or False, not {ignores!r}")
         self._kv = shared_client(**options | ({"peers": location} if location else {}))
         # Quoted, so that no namespace begins with another one, or has a hash tag.
         self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
+        self._ignored: tuple[type[KvtwistError], ...] = OUTAGE_ERRORS if ignores else ()
+
+    @property
+    def _guarded(self) -> Client | CircuitBreaker:
+        return CircuitBreaker(self._kv, self._namespace) if self._ignored else self._kv
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         stored = self._key(key, version)
-        value = _value(stored, self._kv.get(stored))
+        value = _value(stored, self._record(stored))
         return default if value is MISSING else value
 
     def set(
@@ -55,28 +76,71 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         data = encode(stored, value)
         if seconds == 0:
             self._kv.delete(stored)
-        else:
-            self._kv.put(stored, data, ttl_seconds=seconds)
+            return
+        with suppress(*self._ignored):
+            self._guarded.put(stored, data, ttl_seconds=seconds)
 
     def add(
         self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
         stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
         data = encode(stored, value)
-        record = self._kv.get(stored)
+        record = self._guarded.get(stored)
         if record and is_entry(stored, record.value):
             return False
         if seconds != 0:
             try:
                 known = record.version if record else 0
-                self._kv.compare_and_set(stored, data, known, ttl_seconds=seconds)
+                self._guarded.compare_and_set(stored, data, known, ttl_seconds=seconds)
             except VersionMismatch:
                 return False
         return True
 
+    def get_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """A miss takes two requests. Django's own form reads three times."""
+        if (value := self.get(key, MISSING, version=version)) is not MISSING:
+            return value
+        value = default() if callable(default) else default
+        if (added := self._add_at_once(key, value, timeout, version)) is not MISSING:
+            return added
+        with suppress(*self._ignored):
+            self.add(key, value, timeout=timeout, version=version)
+        return self.get(key, value, version=version)
+
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        if (value := await self.aget(key, MISSING, version=version)) is not MISSING:
+            return value
+        value = default() if callable(default) else default
+        added = await sync_to_async(self._add_at_once)(key, value, timeout, version)
+        if added is not MISSING:
+            return added
+        with suppress(*self._ignored):
+            await self.aadd(key, value, timeout=timeout, version=version)
+        return await self.aget(key, value, version=version)
+
+    def _add_at_once(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
+        """Add an entry without a read, and return what a read would give; else `MISSING`."""
+        if any(getattr(getattr(self, name), "__func__", None) is not own for name, own in _PLAIN):
+            return MISSING  # a subclass, a mock or a monitor expects its calls
+        stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
+        if seconds == 0:
+            return MISSING
+        data = encode(stored, value)
+        try:
+            self._guarded.compare_and_set(stored, data, 0, ttl_seconds=seconds)
+        except VersionMismatch:  # a lost race, or an entry with a wrong signature
+            return MISSING
+        except self._ignored:
+            return value
+        return decode(stored, data)
+
     def has_key(self, key: Any, version: int | None = None) -> bool:
         stored = self._key(key, version)
-        record = self._kv.get(stored)
+        record = self._record(stored)
         return record is not None and is_entry(stored, record.value)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -103,16 +167,38 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
                 return total
         raise ValueError(f"Key '{key}' not found")
 
+    def incr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        return super(KvtwistCache, self._raising()).incr_version(key, delta, version)
+
+    async def aincr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        return await super(KvtwistCache, self._raising()).aincr_version(key, delta, version)
+
+    def _raising(self) -> KvtwistCache:
+        """Return this cache without ``IGNORE_EXCEPTIONS``, for methods that read to invalidate."""
+        if not self._ignored:
+            return self
+        raising = copy(self)
+        raising._ignored = ()
+        return raising
+
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
-        records = self._kv.get_many(names.values())
-        values = {key: _value(stored, records[stored]) for key, stored in names.items()}
+        records: Mapping[Any, Record | None] = {}
+        try:
+            records = self._guarded.get_many(names.values())
+        except ManyFailed as failed:
+            if not all(isinstance(error, self._ignored) for error in failed.errors.values()):
+                raise
+            records = failed.results
+        except self._ignored:
+            pass
+        values = {key: _value(stored, records.get(stored)) for key, stored in names.items()}
         return {key: value for key, value in values.items() if value is not MISSING}
 
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Returns the keys whose values are too large. Other failures raise `ManyFailed`."""
+        """Returns the keys that are skipped, or whose values are too large."""
         names = {self._key(key, version): key for key in data or ()}
         values = {stored: encode(stored, data[key]) for stored, key in names.items()}
         seconds = self.get_backend_timeout(timeout)
@@ -120,11 +206,14 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             self._kv.delete_many(values)
             return []
         try:
-            self._kv.put_many(values, ttl_seconds=seconds)
+            self._guarded.put_many(values, ttl_seconds=seconds)
         except ManyFailed as failed:
-            if not all(isinstance(error, TooLarge) for error in failed.errors.values()):
+            returned: tuple[type, ...] = (TooLarge, *self._ignored)
+            if not all(isinstance(error, returned) for error in failed.errors.values()):
                 raise
             return [names[stored] for stored in failed.errors]
+        except self._ignored:
+            return [*names.values()]
         return []
 
     def delete_many(self, keys: Iterable[Any] | None, version: int | None = None) -> None:
@@ -166,11 +255,20 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             timeout = int(timeout)  # as Django's Redis backend does: text, or a Decimal
         return min(max(0.0, checked_seconds("timeout", timeout)), TTL_SECONDS_MAX)
 
+    def _record(self, stored: bytes) -> Record | None:
+        try:
+            return self._guarded.get(stored)
+        except self._ignored:
+            return None
+
     def _key(self, key: Any, version: int | None) -> bytes:
         name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
         if len(name) > KEY_BYTES_MAX:
             name = b"\xff" + sha256(name).hexdigest().encode()  # no text begins like this
         return self._namespace + name
+
+
+_PLAIN: Final = [(name, getattr(KvtwistCache, name)) for name in ("get", "add", "aget", "aadd")]
 
 
 def _value(key: bytes, record: Record | None) -> Any:

@@ -90,6 +90,10 @@ class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
         SessionBase.update(loaded, data)
         return float(loaded.get_expiry_age())
 
+    def _get_new_session_key(self) -> str:
+        """Django would read whether the key exists, but `create` has that as its condition."""
+        return SessionFallbacks._get_new_session_key(self)
+
     def _validate_session_key(self, key: Any) -> bool:
         return bool(super()._validate_session_key(key)) and len(key) <= KEY_LENGTH_MAX
 

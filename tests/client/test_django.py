@@ -24,8 +24,9 @@ from django.test import RequestFactory, override_settings
 from kvtwist.django import clients
 from kvtwist.django.cache import KvtwistCache
 from kvtwist.django.sessions import SessionStore
-from kvtwist.errors import Unavailable
+from kvtwist.errors import ManyFailed, TooLarge, Unavailable
 from tests.client.test_lifetime import ProgramCase
+from tests.processes.nodes import free_ports
 
 
 def outcome(call, *arguments, **options):
@@ -216,6 +217,116 @@ for _ in range(2):
 print(cache.incr("count"))
 """
         self.assert_prints(program, "3\n")
+
+
+class RequestTests(DjangoCase):
+    """No call makes a needless request."""
+
+    def calls(self, work):
+        """Return the result of *work*, and the names of the client's calls that it has made."""
+        spy = mock.Mock(wraps=self.kv)
+        with mock.patch.dict(clients._clients, dict.fromkeys(clients._clients, spy)):
+            return work(), [name for name, *_ in spy.method_calls]
+
+    def test_a_miss_of_get_or_set(self):
+        for method in ("get_or_set", "aget_or_set"):
+            value = [method]
+
+            def work(method=method, value=value):
+                return outcome(getattr(KvtwistCache("", {}), method), method, lambda: value)
+
+            result, calls = self.calls(work)
+            self.assertEqual((result, calls), (value, ["get", "compare_and_set"]))
+            self.assertIsNot(result, value)
+            self.assertEqual(self.calls(work), (value, ["get"]))
+
+    def test_get_or_set_after_a_lost_race_or_a_wrong_signature(self):
+        cache = KvtwistCache("", {})
+        self.assertEqual(cache.get_or_set("a", lambda: cache.set("a", "theirs")), "theirs")
+        with override_settings(SECRET_KEY="second"):
+            self.assertEqual((cache.get_or_set("a", "new"), cache.get("a")), ("new", "new"))
+
+    def test_get_or_set_calls_the_methods_of_a_subclass(self):
+        class Loud(KvtwistCache):
+            def add(self, key, value, timeout, version):
+                return super().add(key, value.upper(), timeout, version)
+
+        self.assertEqual(Loud("", {}).get_or_set("a", "x"), "X")
+        self.assertEqual(asyncio.run(Loud("", {}).aget_or_set("b", "x")), "X")
+
+    def test_a_login(self):
+        def log_in():
+            session = SessionStore()
+            session.cycle_key()
+            session["user"] = "alice"
+            session.save()
+            return session.session_key
+
+        key, calls = self.calls(log_in)
+        self.assertEqual((SessionStore(key)["user"], calls), ("alice", ["batch", "batch"]))
+
+    def test_a_new_session_never_takes_the_key_of_another(self):
+        first, second = SessionStore(), SessionStore()
+        keys = ["a" * 32, "a" * 32, "b" * 32]
+        with mock.patch("kvtwist.django.session_fallbacks.get_random_string", side_effect=keys):
+            first.create()
+            second.create()
+        self.assertEqual([first.session_key, second.session_key], keys[1:])
+
+
+class IgnoreExceptionsTests(DjangoCase):
+    def cache(self, location="", **options):
+        cache = KvtwistCache(location, {"OPTIONS": {"IGNORE_EXCEPTIONS": True, **options}})
+        self.addCleanup(cache._kv.close)
+        return cache
+
+    def test_without_an_outage(self):
+        cache = self.cache()
+        cache.set("a", 1)
+        self.assertEqual(cache.set_many({"b": 2, "large": bytes(16 << 20)}), ["large"])
+        self.assertRaises(TooLarge, cache.set, "large", bytes(16 << 20))
+        self.assertEqual(
+            (cache.add("a", 5), cache.add("c", 3), cache.get_or_set("d", 4)), (False, True, 4)
+        )
+        self.assertEqual(cache.get_many("abcde"), {"a": 1, "b": 2, "c": 3, "d": 4})
+        self.assertEqual((cache.get_many([]), cache.set_many({})), ({}, []))
+        self.assertEqual((cache.incr_version("a"), cache.get("a", version=2)), (2, 1))
+
+    def test_only_reads_and_sets_ignore_an_outage(self):
+        (port,) = free_ports(1)
+        cache, failed = self.cache(f":{port}", timeout_seconds=0.05), (Unavailable, ManyFailed)
+        for prefix in ("", "a"):
+            for name, arguments, expected in (
+                ("get", ("k", "default"), "default"),
+                ("has_key", ("k",), False),
+                ("get_many", (["k", "l"],), {}),
+                ("set", ("k", 1), None),
+                ("set_many", ({"k": 1, "l": 2},), ["k", "l"]),
+                ("get_or_set", ("k", lambda: 7), 7),
+                ("get_or_set", ("k", 7, 0), 7),
+            ):
+                self.assertEqual(outcome(getattr(cache, prefix + name), *arguments), expected, name)
+            for name, *arguments in (
+                *[(each, "k") for each in ("incr", "decr", "touch", "delete", "decr_version")],
+                ("add", "k", 1),
+                ("set", "k", 1, 0),
+                ("set_many", {"k": 1}, 0),
+                ("delete_many", ["k"]),
+                ("clear",),
+            ):
+                raised = outcome(getattr(cache, prefix + name), *arguments)
+                self.assertTrue(isinstance(raised, type) and issubclass(raised, failed), name)
+        with mock.patch.object(cache, "get", wraps=cache.get):  # as monitors do
+            self.assertEqual(cache.get_or_set("k", 7), 7)
+
+    def test_it_is_off_by_default(self):
+        (port,) = free_ports(1)
+        cache = self.cache(f":{port}", timeout_seconds=0.05, IGNORE_EXCEPTIONS=False)
+        self.assertRaises(Unavailable, cache.get, "k")
+        self.assertRaises(Unavailable, cache.get_or_set, "k", 1)
+
+    def test_text_is_no_truth_value(self):
+        self.assertRaises(ImproperlyConfigured, self.cache, IGNORE_EXCEPTIONS="False")
 
 
 class SessionTests(DjangoCase):

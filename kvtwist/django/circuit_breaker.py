@@ -1,0 +1,225 @@
+"""Lets the calls of a cache fail at once while their partitions are down.
+
+A call that fails starts two *probes* for each partition, which repeat a read and a write until they
+succeed. A partition counts as down while its probe has run for more than a moment. So only the
+first call waits for its timeout, and one dead partition leaves the others in use. Reads and writes
+count apart, because a full or stalled disk fails only writes.
+
+All this runs on the client's thread, so it needs no lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from itertools import count
+from math import inf
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from kvtwist import blocking
+from kvtwist.blocking.calls import blocked
+from kvtwist.client import Client, Record
+from kvtwist.errors import (
+    DiskFull,
+    KvtwistError,
+    ManyFailed,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+)
+from kvtwist.kv.sending.links import Links, log_if_bug
+
+OUTAGE_ERRORS: Final = (Unavailable, OutcomeUnknown, Overloaded, DiskFull)
+PROBE_SECONDS: Final = 0.25
+"""A healthy partition answers a probe within this time."""
+PROBE_PAUSE_SECONDS: Final = 0.5
+PROBE_TTL_SECONDS: Final = 1.0
+QUIET_SECONDS: Final = 5.0
+"""An outage has ended when nothing has failed for so long. Overload comes and goes."""
+_UNKNOWN_PARTITION: Final = -1
+"""Stands for all partitions until the client has a map."""
+
+_Result = TypeVar("_Result")
+
+_outages: dict[tuple[Links, bytes], _Outage] = {}
+"""By connections and prefix. So a forked process, or the next test, begins without an outage."""
+
+
+class _Outage:
+    """What one client knows from its first failed call until all partitions answer again.
+
+    :param namespace: the probe keys begin with it, because a certificate may allow no others.
+    :ivar cause: the error of the latest failed call.
+    """
+
+    def __init__(self, client: Client, namespace: bytes, cause: KvtwistError) -> None:
+        self.cause = str(cause)
+        self._client, self._kv = client, client._kv
+        self._namespace = namespace
+        self._down_from: dict[tuple[int, bool], float] = {}  # by partition, and whether for writes
+        self._overloaded_until = {False: -inf, True: -inf}
+        self._failed_at = self._kv.seconds()
+        self._probe_keys: dict[int, bytes] = {}
+
+    def blocks(self, key: bytes, is_write: bool) -> bool:
+        now = self._kv.seconds()
+        down_from = self._down_from.get((self._partition(key), is_write), inf)
+        return now >= down_from or now < self._overloaded_until[is_write]
+
+    async def note(self, errors: Mapping[bytes, KvtwistError], is_write: bool) -> None:
+        """Learn from the *errors* of a call, by key. Return when it is known what is down."""
+        kv, is_known = self._kv, all(self.blocks(key, is_write) for key in errors)
+        self.cause, self._failed_at = str(next(iter(errors.values()))), kv.seconds()
+        if any(isinstance(each, Overloaded) for each in errors.values()):
+            # A node may admit a probe, but not the larger calls of a page.
+            self._overloaded_until[is_write] = self._failed_at + kv.timeout_seconds
+        if is_known:
+            return
+        for number in range(len(kv.runner.leaders.partitions)) or [_UNKNOWN_PARTITION]:
+            for probe in ((number, False), (number, True)):
+                if probe not in self._down_from:
+                    self._down_from[probe] = self._failed_at + PROBE_SECONDS
+                    Deferred.fromCoroutine(self._probe(*probe)).addErrback(log_if_bug)
+        await kv.links.pause(PROBE_SECONDS)
+
+    async def wait_for_end(self) -> None:
+        kv = self._kv
+        while not kv.links.is_stopped:
+            if not self._down_from and kv.seconds() > self._failed_at + QUIET_SECONDS:
+                kv.links.log.report("the cache", "works again")
+                return
+            await kv.links.pause(PROBE_PAUSE_SECONDS)
+
+    async def _probe(self, number: int, is_write: bool) -> None:
+        kv, key = self._kv, self._probe_key(number)
+        try:
+            while not kv.links.is_stopped:
+                with suppress(*OUTAGE_ERRORS):
+                    if is_write:
+                        await self._client.put(key, b"", ttl_seconds=PROBE_TTL_SECONDS)
+                    else:
+                        await self._client.get(key)
+                    return
+                await kv.links.pause(PROBE_PAUSE_SECONDS)
+        finally:
+            del self._down_from[number, is_write]
+            self._failed_at = kv.seconds()
+
+    def _probe_key(self, number: int) -> bytes:
+        if number == _UNKNOWN_PARTITION:
+            return self._namespace + b"\xfe"
+        names = count()
+        while number not in self._probe_keys:
+            key = b"%s\xfe%d" % (self._namespace, next(names))  # no text begins like this
+            self._probe_keys.setdefault(self._partition(key), key)
+        return self._probe_keys[number]
+
+    def _partition(self, key: bytes) -> int:
+        leaders = self._kv.runner.leaders
+        if not leaders.partitions:
+            return _UNKNOWN_PARTITION
+        return leaders.locate(self._kv.prefix + key).number
+
+
+def _outage_errors(error: KvtwistError, keys: Iterable[bytes]) -> dict[bytes, KvtwistError]:
+    """Return the keys that have failed because of an outage, in a call that has raised *error*."""
+    errors = error.errors if isinstance(error, ManyFailed) else dict.fromkeys(keys, error)
+    return {key: each for key, each in errors.items() if isinstance(each, OUTAGE_ERRORS)}
+
+
+async def guarded(
+    client: Client,
+    namespace: bytes,
+    keys: Collection[bytes],
+    is_write: bool,
+    call: Callable[[Client, Collection[bytes]], Awaitable[_Result]],
+) -> _Result:
+    """Make the *call* with those *keys* whose partitions are not known to be down.
+
+    :raises Unavailable: if that leaves none.
+    :raises ManyFailed: if it leaves only some. *call* must then return a dictionary by key.
+    """
+    name = client._kv.links, client._kv.prefix
+    skipped: dict[bytes, KvtwistError] = {}
+    if (outage := _outages.get(name)) is not None:
+        refusal = Unavailable(f"the cache has an outage, so this was not tried: {outage.cause}")
+        skipped = {key: refusal for key in keys if outage.blocks(key, is_write)}
+        keys = [key for key in keys if key not in skipped]
+        if skipped and not keys:
+            raise client._kv.links.mark(refusal)
+    try:
+        result: Any = await call(client, keys)
+    except KvtwistError as error:
+        if errors := _outage_errors(error, keys):
+            outage = _outages.get(name) or _begin_outage(client, namespace, error)
+            await outage.note(errors, is_write)
+        if not skipped:
+            raise
+        if isinstance(error, ManyFailed):
+            result, skipped = error.results, skipped | error.errors
+        else:
+            result, skipped = {}, skipped | dict.fromkeys(keys, error)
+    if skipped:
+        text = f"{len(skipped):,} keys have failed: {next(iter(skipped.values()))}"
+        raise ManyFailed(text, results=result, errors=skipped)
+    done: _Result = result
+    return done
+
+
+def _begin_outage(client: Client, namespace: bytes, cause: KvtwistError) -> _Outage:
+    name = client._kv.links, client._kv.prefix
+    outage = _outages[name] = _Outage(client, namespace, cause)
+    news = f"has an outage, so reads may miss and sets may be skipped: {cause}"
+    client._kv.links.log.report("the cache", news)
+    ending = Deferred.fromCoroutine(outage.wait_for_end()).addErrback(log_if_bug)
+    ending.addCallback(lambda _: _outages.pop(name))
+    return outage
+
+
+def _start(client: Client, *arguments: Any) -> Deferred[Any]:
+    return Deferred.fromCoroutine(guarded(client, *arguments))
+
+
+_blocked_guarded: Final = blocked(_start)
+
+
+class CircuitBreaker:
+    """The methods of a blocking client that a cache needs for its reads, ``set`` and ``add``."""
+
+    def __init__(self, kv: blocking.Client, namespace: bytes) -> None:
+        self._kv = kv
+        self._namespace = namespace
+
+    def get(self, key: bytes) -> Record | None:
+        return self._call([key], False, lambda kv, _: kv.get(key))
+
+    def get_many(self, keys: Iterable[bytes]) -> dict[bytes, Record | None]:
+        return self._call([*keys], False, lambda kv, some: kv.get_many(some))
+
+    def put(self, key: bytes, value: bytes, *, ttl_seconds: float | None) -> int:
+        return self._call([key], True, lambda kv, _: kv.put(key, value, ttl_seconds=ttl_seconds))
+
+    def put_many(self, values: Mapping[bytes, bytes], *, ttl_seconds: float | None) -> object:
+        def put(kv: Client, some: Collection[bytes]) -> Awaitable[object]:
+            return kv.put_many({key: values[key] for key in some}, ttl_seconds=ttl_seconds)
+
+        return self._call(values, True, put)
+
+    def compare_and_set(
+        self, key: bytes, value: bytes, version: int, *, ttl_seconds: float | None
+    ) -> int:
+        def put(kv: Client, _: object) -> Awaitable[int]:
+            return kv.compare_and_set(key, value, version, ttl_seconds=ttl_seconds)
+
+        return self._call([key], True, put)
+
+    def _call(
+        self,
+        keys: Collection[bytes],
+        is_write: bool,
+        call: Callable[[Client, Collection[bytes]], Awaitable[_Result]],
+    ) -> _Result:
+        result: _Result = _blocked_guarded(self._kv, self._namespace, keys, is_write, call)
+        return result
