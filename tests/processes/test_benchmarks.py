@@ -85,6 +85,11 @@ class BenchmarkTests(SynchronousTestCase):
         self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
         self.assertRegex(output, r"with its guard: [1-9]")
 
+    def test_a_django_page_has_one_miss(self) -> None:
+        output = self.output_of("django_page.py --rounds 1 --seconds 0.05")
+        for store in ("kvtwist", "redis", "postgresql"):
+            self.assertRegex(output, rf"\n{store} +\d.* 1\.00\n")
+
     def test_idle_connections_and_a_burst(self) -> None:
         idle = self.output_of("connections.py idle --clients 3 --seconds 0.05")
         self.assertRegex(idle, r"with 3 idle clients: nodes \d.*\nmemory")
