@@ -9,6 +9,8 @@ as keep that short (`kvtwist.wire.connection.budget`), and only as many bytes as
    listens. That begins only once the node has been behind for a while: one pause is no overload.
 3. Urgent requests have a further budget of the same size for each command, so that the steps of
    jobs delay no renewal. Beyond it, they wait like all others.
+4. A large request may exceed the budget, and leaves a *debt* that later iterations pay. Only large
+   requests wait for that, and small requests of other callers pass them.
 """
 
 from __future__ import annotations
@@ -46,7 +48,9 @@ ENGINE_POLL_SECONDS: Final = 0.005
 MEASURE_EVERY: Final = 16
 """Iterations are measured after so many requests, since a timer for each would cost too much."""
 TURN_WEIGHT_MAX: Final = 16
-"""A caller begins at most so much before the next one has its turn."""
+"""A caller begins at most so much before the next one has its turn. A heavier request is large."""
+REPAID_PART_MIN: Final = 1 / 2
+"""Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
 READ_ITERATIONS: Final = 5
 """A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
 ITERATIONS: Final = 8
@@ -68,6 +72,11 @@ class _Waiting(NamedTuple):
     arguments: Values
     decide: Callable[[bool], None]
     size: int
+    weight: int
+
+
+def _is_small(request: _Waiting) -> bool:
+    return request.weight <= TURN_WEIGHT_MAX
 
 
 class AdmissionControl:
@@ -107,7 +116,9 @@ class AdmissionControl:
         self._on_busy = on_busy
         self._budget = Budget()
         self.map_answer = b""
-        self._count = self._used = 0
+        self._count = 0
+        self._used = self._debt = 0  # the weights of small and of large requests, until paid
+        self._is_small_waiting = False  # at the head of any caller's queue
         self._bytes = ByteBudget()
         self._urgent: dict[bytes, int] = {}  # the weight in this iteration, by command
         self._began = self._last_seconds = self._behind_seconds = 0.0
@@ -122,24 +133,30 @@ class AdmissionControl:
     def try_admit(self, caller: object, name: bytes, arguments: Values, size: int = 0) -> bool:
         """Return whether a request may begin at once. Otherwise let it `wait`."""
         is_plain, limit = name in (b"Get", b"Put"), self._budget.limit
-        is_spent = self._used >= limit or self._bytes.is_spent
-        if self._waiting or is_spent or self._is_engine_full():
+        weight = 1 if is_plain else estimate_weight(arguments)
+        is_spent = not self._has_budget_for(weight) or self._bytes.is_spent
+        if (
+            is_spent
+            or (self._waiting and self._must_queue(caller, weight))
+            or self._is_engine_full()
+        ):
             if is_plain or self._urgent.get(name, 0) >= limit or not is_urgent(name, arguments):
                 return False
             if self._bytes.is_spent and size > BYTES_PER_WEIGHT:
                 return False
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
-            weight = estimate_weight(arguments) + len(earlier) // 16  # the comparisons cost too
+            weight += len(earlier) // 16  # the comparisons cost too
             self._urgent[name] = self._urgent.get(name, 0) + weight
             passes = all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
             if passes and not self._bytes.is_spent:  # or they could keep all others waiting
                 self._bytes.add(caller, size)
             return passes
-        self._used += 1 if is_plain else estimate_weight(arguments)
+        self._charge(weight)
         if name != b"Get":
             self._bytes.add(caller, size)
-        if not self._is_measuring and (self._used >= MEASURE_EVERY or size > ITERATION_BYTES // 16):
+        is_much = self._used + self._debt >= MEASURE_EVERY or size > ITERATION_BYTES // 16
+        if is_much and not self._is_measuring:
             self._measure()
         return True
 
@@ -168,7 +185,10 @@ class AdmissionControl:
             self._refusing_until = now + OVERLOAD_SECONDS
             decide(False)
             return
-        request = _Waiting(now + wait_seconds, now + seconds, arguments, decide, size)
+        weight = estimate_weight(arguments)
+        request = _Waiting(now + wait_seconds, now + seconds, arguments, decide, size, weight)
+        if caller not in self._waiting and _is_small(request):
+            self._is_small_waiting = True
         self._waiting.setdefault(caller, deque()).append(request)
         self._count += 1
         if self._bytes.is_spent:
@@ -189,6 +209,22 @@ class AdmissionControl:
         self._count -= len(self._waiting.pop(caller, ()))
         self._turns.pop(caller, None)
 
+    def _has_budget_for(self, weight: int) -> bool:
+        """A large request must fit into the rest of the budget, unless there is no debt."""
+        if weight > TURN_WEIGHT_MAX and self._debt:
+            return self._used + self._debt + weight <= self._budget.limit
+        return self._used < self._budget.limit
+
+    def _must_queue(self, caller: object, weight: int) -> bool:
+        """While requests wait, a small one may pass only the large ones of other callers."""
+        return self._is_small_waiting or weight > TURN_WEIGHT_MAX or caller in self._waiting
+
+    def _charge(self, weight: int) -> None:
+        if weight > TURN_WEIGHT_MAX:
+            self._debt += weight
+        else:
+            self._used += weight
+
     def _note_busy(self) -> None:
         self._is_busy = True
         self._on_busy()
@@ -204,14 +240,17 @@ class AdmissionControl:
         now = self._seconds()
         seconds, has_waiting = now - self._began, bool(self._waiting)
         read_seconds = self._reads.total_seconds - self._read_seconds
-        is_active, excess = bool(self._used) or has_waiting, self._used - self._budget.limit
+        used, limit = self._used + self._debt, self._budget.limit
+        is_active = bool(used) or has_waiting
         is_strict = now < self._refusing_until or self._bytes.has_many_callers
-        self._budget.adapt(self._used, seconds, read_seconds, has_waiting, is_strict)
+        self._budget.adapt(used, seconds, read_seconds, has_waiting, is_strict)
         self._detect_overload(seconds, now)
         self.map_answer = b""
         self._last_seconds = seconds if is_active else 0.0
-        # A request that is larger than the budget uses up that of later iterations too.
-        self._used, self._urgent = max(0, int(excess)) if has_waiting else 0, {}
+        # The debt stays even if nothing waits here: small requests may wait in the run queue,
+        # where one large request in each iteration would take all the time for reading them.
+        self._debt = max(0, int(self._debt - max(limit - self._used, REPAID_PART_MIN * limit)))
+        self._used, self._urgent = max(0, int(self._used - limit)) if has_waiting else 0, {}
         self._bytes.next_iteration(now < self._refusing_until)
         is_active |= bool(self._bytes.ahead_bytes)
         self._is_measuring = self._is_busy = False
@@ -223,6 +262,7 @@ class AdmissionControl:
         if now < self._overloaded_until:
             self._refuse_overdue(now)
         self._admit_in_turns(now)
+        self._is_small_waiting = any(_is_small(each[0]) for each in self._waiting.values())
         if self._waiting:
             self.limit = self._engine_limit if self._is_engine_full() else CPU
 
@@ -241,9 +281,14 @@ class AdmissionControl:
         """Admit requests of the callers that have had the least (weighted fair queueing)."""
         turns = [(self._end_of_turn(each), at, each) for at, each in enumerate(self._waiting)]
         heapify(turns)
+        is_large_blocked = False  # then later large requests must not renew the debt before it
         while turns and self._used < self._budget.limit and not self._is_engine_full():
             _, at, caller = heappop(turns)
-            if caller in self._waiting and self._has_bytes_for(self._waiting[caller][0]):
+            if caller not in self._waiting or not self._has_bytes_for(self._waiting[caller][0]):
+                continue
+            first = self._waiting[caller][0]
+            is_large_blocked |= not self._has_budget_for(first.weight)
+            if _is_small(first) or not is_large_blocked:
                 self._turn = max(self._turn, self._turns.get(caller, 0.0))
                 self._take_turn(caller, now)
                 if caller in self._waiting:
@@ -257,28 +302,25 @@ class AdmissionControl:
     def _end_of_turn(self, caller: object) -> float:
         """Count the next request too, so that a small one does not wait for all large ones."""
         first = self._waiting[caller][0]
-        return (
-            self._turns.get(caller, 0.0)
-            + estimate_weight(first.arguments)
-            + first.size // BYTES_PER_WEIGHT
-        )
+        return self._turns.get(caller, 0.0) + first.weight + first.size // BYTES_PER_WEIGHT
 
     def _take_turn(self, caller: object, now: float) -> None:
         """Admit a few requests together, so that they share the writes and reads of a socket."""
         requests, admitted, weight = self._waiting[caller], [], 0
-        while requests and weight < min(TURN_WEIGHT_MAX, self._budget.limit - self._used):
-            last_start, end, arguments, decide, size = requests.popleft()
+        while requests and weight < TURN_WEIGHT_MAX and self._used < self._budget.limit:
+            last_start, end, arguments, decide, size, own_weight = requests.popleft()
             left_seconds = end - min(now, last_start)
             arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
-            weight += estimate_weight(arguments)
+            self._charge(own_weight)
+            weight += own_weight
             admitted.append(decide)
             if size:
                 self._bytes.add(caller, size)
-            if self._bytes.is_spent:
-                break
+            if self._bytes.is_spent or (requests and not _is_small(requests[0])):
+                break  # a large request needs a turn of its own
         if not requests:
             del self._waiting[caller]
-        self._used, self._count = self._used + weight, self._count - len(admitted)
+        self._count -= len(admitted)
         share = FORWARDER_SHARE if arguments.get("forwarded") else 1
         self._turns[caller] = self._turn + weight / share
         count = TRANSACTION_ITERATIONS if is_transaction(arguments) else ITERATIONS

@@ -158,6 +158,81 @@ class AdmissionTests(SynchronousTestCase):
         self.assertEqual(self.iterate(), ["a0"])
         self.assertEqual(self.iterate(), [])
 
+    def offer_large(self, caller, count=1, keys=100):
+        self.offer(caller, count, b"PutMany", keys=[b""] * keys, request_ids=[])
+
+    def test_the_debt_of_a_large_request_delays_no_small_one(self):
+        self.exhaust()
+        self.offer_large("a", 2)
+        self.assertEqual(self.iterate(), ["a0"])
+        self.offer("b", 12)
+        self.assertEqual(self.begun, ["a0", *(f"b{each}" for each in range(9))])
+        self.assertEqual(self.iterate(), ["b9", "b10", "b11"])
+
+    def test_a_small_request_passes_no_large_one_of_its_own_caller(self):
+        self.exhaust()
+        self.offer_large("a", 2)
+        self.iterate()
+        self.offer("a", key=b"k")
+        self.assertEqual((self.begun, self.iterate()), (["a0"], []))
+
+    def test_a_small_request_passes_no_small_one_that_waits(self):
+        self.control._is_engine_full = lambda: True
+        self.offer("a")
+        self.control._is_engine_full = bool
+        self.offer("b")
+        self.assertEqual((self.begun, self.iterate()), ([], ["a0", "b0"]))
+
+    def test_a_debt_stays_although_no_request_waits(self):
+        """The next ones may wait in the run queue."""
+        self.control._budget.limit = 8.0
+        self.offer_large("a")
+        self.assertEqual(self.begun, ["a0"])
+        self.iterate()
+        self.offer_large("b")
+        self.offer("c")
+        self.assertEqual(self.begun, ["c0"])
+        self.assertEqual([name for _ in range(30) for name in self.iterate()], ["b0"])
+        self.assertEqual(self.due, [])
+
+    def test_a_second_large_request_must_fit_into_the_budget(self):
+        self.control._budget.limit = 250.0
+        for caller in "abc":
+            self.offer_large(caller)
+        self.assertEqual(self.begun, ["a0", "b0"])
+
+    def share_of_large_requests(self, limit, offer_others):
+        """Return their part of the weight that begins while all callers have more waiting."""
+        self.control._budget.limit = limit
+        self.control._budget.adapt = lambda *_: None
+        self.offer_large("large", 20)
+        weights = {"large": 101, **offer_others()}
+        begun = [name.rstrip("0123456789") for _ in range(30) for name in self.iterate()]
+        return 101 * begun.count("large") / sum(weights[each] for each in begun)
+
+    def test_small_requests_do_not_starve_large_ones(self):
+        def offer_small():
+            self.offer("small", 2000)
+            return {"small": 1}
+
+        self.assertGreater(self.share_of_large_requests(40.0, offer_small), 1 / 4)
+
+    def test_large_requests_do_not_starve_larger_ones(self):
+        def offer_others():
+            self.offer_large("medium", 200, keys=19)
+            self.offer("small", 2000)
+            return {"medium": 20, "small": 1}
+
+        self.assertGreater(self.share_of_large_requests(80.0, offer_others), 1 / 5)
+
+    def test_a_renewal_passes_the_large_requests_of_its_own_caller(self):
+        self.exhaust()
+        self.offer_large("a", 2)
+        self.iterate()
+        self.begun.clear()
+        self.offer("a", name=b"Touch", key=b"lock", version=1)
+        self.assertEqual(self.begun, ["a0"])
+
     def test_a_lost_connection(self):
         self.exhaust()
         self.offer("a")
