@@ -51,8 +51,6 @@ TURN_WEIGHT_MAX: Final = 16
 """A caller begins at most so much before the next one has its turn. A heavier request is large."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
-READ_ITERATIONS: Final = 5
-"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
 ITERATIONS: Final = 8
 TRANSACTION_ITERATIONS: Final = 24
 """A request should have time for so many iterations, which is twice what it usually needs."""
@@ -172,8 +170,7 @@ class AdmissionControl:
         timeout_ms = arguments["timeout_ms"] or commands.REQUEST_TIMEOUT_MS
         seconds = min(timeout_ms, commands.REQUEST_TIMEOUT_MS_MAX) / 1000
         now, wait_seconds = self._seconds(), WAIT_PART * seconds
-        if "consistency" in arguments:  # a read needs no commit, and has no outcome to lose
-            wait_seconds = max(wait_seconds, seconds - READ_ITERATIONS * ITERATION_SECONDS)
+        if "consistency" in arguments:  # a read is not replicated
             size = 0
         iteration_seconds = max(self._last_seconds, now - self._began)
         ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))
@@ -242,8 +239,7 @@ class AdmissionControl:
         read_seconds = self._reads.total_seconds - self._read_seconds
         used, limit = self._used + self._debt, self._budget.limit
         is_active = bool(used) or has_waiting
-        is_strict = now < self._refusing_until or self._bytes.has_many_callers
-        self._budget.adapt(used, seconds, read_seconds, has_waiting, is_strict)
+        self._budget.adapt(used, seconds, read_seconds, has_waiting)
         self._detect_overload(seconds, now)
         self.map_answer = b""
         self._last_seconds = seconds if is_active else 0.0

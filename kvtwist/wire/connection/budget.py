@@ -12,8 +12,6 @@ ITERATION_SECONDS: Final = 0.15
 """The usual target. Members that are silent for half a second lose their leaderships."""
 ITERATION_SECONDS_MIN: Final = 0.04
 """The shortest target. Short iterations make small batches, which cost more."""
-TOLERANCE: Final = 1.5
-"""A few clients get longer iterations for their larger batches, until requests are refused."""
 BUDGET_MIN: Final = 4.0
 BUDGET_MAX: Final = 4096.0
 GROWTH_PER_SECOND: Final = 0.5
@@ -38,19 +36,14 @@ class Budget:
         seconds = min(ITERATION_SECONDS, max(ITERATION_SECONDS_MIN, iteration_seconds))
         self._needed_seconds += 0.1 * (seconds - self._needed_seconds)
 
-    def adapt(
-        self, used: float, seconds: float, read_seconds: float, has_waiting: bool, is_strict: bool
-    ) -> None:
+    def adapt(self, used: float, seconds: float, read_seconds: float, has_waiting: bool) -> None:
         """Learn from an iteration.
 
         :param read_seconds: the part of *seconds* in which the node has read from clients.
-        :param is_strict: whether to do without `TOLERANCE`.
         """
         # Most of a write's work follows in later iterations, which may admit nothing.
         self._recently_used = used = max(used, 0.75 * self._recently_used)
         target_seconds = self._needed_seconds if has_waiting else ITERATION_SECONDS
-        if not is_strict:
-            target_seconds *= TOLERANCE
         if has_waiting:  # parsing and refusing must leave time for the admitted requests
             target_seconds = max(target_seconds, 2 * min(ITERATION_SECONDS, read_seconds))
         ratio = target_seconds / max(seconds, 1e-6)

@@ -30,10 +30,6 @@ class ByteBudget:
         self._limit = BURST_BYTES
         self._callers: set[int] = set()
 
-    @property
-    def has_many_callers(self) -> bool:
-        return len(self._callers) > UNLIMITED_CALLERS_MAX
-
     def add(self, caller: object, size: int) -> None:
         self.ahead_bytes += size
         if len(self._callers) <= UNLIMITED_CALLERS_MAX:

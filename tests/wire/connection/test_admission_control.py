@@ -73,12 +73,12 @@ class AdmissionTests(SynchronousTestCase):
 
     def test_the_budget_follows_the_cost(self):
         """Requests are refused only with the shorter timeout."""
-        for timeout_ms, seconds in ((60_000, 1.5 * ITERATION_SECONDS), (3000, ITERATION_SECONDS)):
+        for timeout_ms in (60_000, 3000):
             for cost in (0.002, 0.01, 0.004):
                 for _ in range(60):
                     self.offer("a", 200, timeout_ms=timeout_ms)
                     self.iterate(cost * len(self.begun))
-                self.assertApproximates(cost * len(self.begun), seconds, 0.02)
+                self.assertApproximates(cost * len(self.begun), ITERATION_SECONDS, 0.02)
                 self.control.forget("a")
 
     def test_callers_take_turns_and_keep_their_order(self):
@@ -292,11 +292,12 @@ class AdmissionTests(SynchronousTestCase):
         self.offer("b", name=b"GetMany", keys=[b"k"], is_continued=True)
         self.assertEqual(self.begun, ["b0"])
 
-    def test_a_read_may_wait_longer_than_a_write(self):
+    def test_a_read_waits_as_long_as_a_write(self):
         self.overload()
         self.offer("a", timeout_ms=3000)
         self.offer("b", name=b"Get", timeout_ms=3000, consistency=None)
-        self.assertEqual((self.iterate(1.5), self.refused), (["b0"], ["a0"]))
+        self.offer("c", name=b"Get", timeout_ms=6000, consistency=None)
+        self.assertEqual((self.iterate(1.5), self.refused), (["c0"], ["a0", "b0"]))
 
     def test_large_values_of_many_callers_begin_as_fast_as_they_are_replicated(self):
         for caller in range(50):
@@ -319,8 +320,7 @@ class AdmissionTests(SynchronousTestCase):
         self.assertEqual(len(self.begun), 60)
 
     def test_many_callers_get_short_iterations_before_any_refusal(self):
-        for callers, is_limited in (("ab", False), ("abcdefgh", True)):
-            for caller in callers:
-                self.offer(caller, 80 // len(callers))
-            self.iterate(1.3 * ITERATION_SECONDS)
-            self.assertEqual(self.control._budget.limit < 80, is_limited)
+        for caller in "abcdefgh":
+            self.offer(caller, 10)
+        self.iterate(1.3 * ITERATION_SECONDS)
+        self.assertLess(self.control._budget.limit, 80)
