@@ -5,6 +5,10 @@
 Three clients first measure the capacity. The crowd then offers a multiple of it, while a bystander
 holds locks, a lease and a claim. Finally the load falls, and service must return.
 With --disk, nothing is cached, and the disks read only so many records a second.
+With --loaders, batch jobs overload the nodes, and the crowd's calls must succeed beside them:
+
+    python -m tests.simulation.crowd --loaders 4 --clients 12 --times 0.03 --timeouts 3 5
+
 The exit code is 1 if a check fails.
 """
 
@@ -13,7 +17,8 @@ import math
 import signal
 import sys
 from collections import Counter
-from itertools import count
+from contextlib import suppress
+from itertools import count, cycle, islice
 from random import Random
 from typing import NamedTuple
 
@@ -41,6 +46,7 @@ CALLS = {
     "get_many": lambda client, keys: client.get_many(keys),
     "put_many": lambda client, keys: client.put_many(dict.fromkeys(keys, VALUE)),
     "enqueue": lambda client, keys: client.queue(keys[0][-1:]).put(VALUE),
+    "get_or_put": lambda client, keys: CALLS["get" if keys[0] < keys[1] else "put"](client, keys),
     "add": lambda client, keys: client.add(keys[0], VALUE),
     "scan": lambda client, keys: ensureDeferred(scan_some(client, keys[0])),
     "job": lambda client, keys: ensureDeferred(put_and_finish(client.queue(keys[0][-1:]))),
@@ -55,6 +61,10 @@ LAYOUTS = ("each", "one")
 LOCKS = 8
 NORMAL_PART = 0.1
 """The load after the overload, as a part of the capacity."""
+LOADED_PART_MIN = 0.4
+"""The keys that loaders write in a second, as a part of the capacity."""
+SMALL_FAILED_PART_MAX = 0.02
+"""Of the crowd's calls beside loaders. Few seeds have any failure."""
 
 
 async def put_and_finish(queue):
@@ -72,6 +82,9 @@ class Plan(NamedTuple):
     """:ivar slowness: of the nodes. Slow nodes need less load, and so less time to simulate.
     :ivar disk: the records that each disk reads in a second; 0 if all is in memory.
     :ivar fault: hits a leader in the middle of the overload.
+    :ivar timeouts: in seconds. The clients of the crowd get them in turn.
+    :ivar loaders: further clients, each of which repeats a `put_many` during the overload.
+    :ivar sizes: each `put_many` of a loader has one of these numbers of keys.
     """
 
     seed: int = 0
@@ -84,19 +97,28 @@ class Plan(NamedTuple):
     slowness: float = 10.0
     fault: str = ""
     disk: float = 0.0
+    timeouts: tuple[float, ...] = (TIMEOUT_SECONDS,)
+    loaders: int = 0
+    sizes: tuple[int, ...] = (300,)
+
+
+BATCH = Plan(clients=12, times=0.03, call="get_or_put", seconds=6.0, timeouts=(3.0,), loaders=4)
+"""A site with the timeout of the guides. On slow nodes, 300 keys stand for a few thousand."""
 
 
 def draw(seed):
-    """Two plans for each layout, with a random call and load. The second has slow disks."""
+    """Three random plans for each layout: alike clients, slow disks, and a mix with loaders."""
     choice = Random(f"plans {seed}").choice
     plans = [
         Plan(seed, times=choice((2.0, 5.0)), call=choice(DRAWN), groups=each) for each in LAYOUTS
     ]
     cold = Plan(seed, slowness=1.0, disk=DISK_RATE)
-    return plans + [
+    plans += [
         cold._replace(times=choice((1.3, 5.0)), call=choice(DRAWN_COLD), groups=each)
         for each in LAYOUTS
     ]
+    mixed = BATCH._replace(seed=seed, timeouts=(3.0, 5.0, 10.0), sizes=(30, 100, 300, 300))
+    return plans + [mixed._replace(loaders=choice((4, 8)), groups=each) for each in LAYOUTS]
 
 
 class Result(NamedTuple):
@@ -106,6 +128,9 @@ class Result(NamedTuple):
     :ivar unknown_part: of the calls that began in the overload.
     :ivar late_failures: of calls that began a timeout or more after the overload.
     :ivar disk_use: the records that the busiest disk has read in the second half, by its rate.
+    :ivar failed_part: of the crowd's calls that began in the overload.
+    :ivar loaded_per_second: the keys of the loaders' successful calls.
+    :ivar loads_min: the successful calls of the loader that has the fewest.
     """
 
     capacity: float
@@ -116,6 +141,9 @@ class Result(NamedTuple):
     elections: int
     longest_iteration_seconds: float
     disk_use: float = 0.0
+    failed_part: float = 0.0
+    loaded_per_second: float = 0.0
+    loads_min: int = 0
 
     def failed_checks(self, plan):
         capacity = self.capacity * (2 / 3 if plan.fault else 1)
@@ -127,6 +155,10 @@ class Result(NamedTuple):
             "leaders stay": plan.fault or not self.elections or plan.disk,
             "disk is used": not plan.disk or self.disk_use >= min(1, plan.times) * DISK_USE_MIN,
         }
+        if plan.loaders:
+            checks["small calls are served"] = self.failed_part <= SMALL_FAILED_PART_MAX
+            checks["the batch goes on"] = self.loaded_per_second >= capacity * LOADED_PART_MIN
+            checks["no loader starves"] = self.loads_min > 0
         return [name for name, holds in checks.items() if not holds]
 
 
@@ -139,6 +171,8 @@ class Crowd:
         self._clock = self._network.clock
         self._ips = (f"10.1.{number // 250}.{number % 250 + 1}" for number in count())
         self._successes = 0
+        self._new_keys = (b"loaded-%d" % number for number in count())
+        self._is_loading = True
         self._keys = KEYS[10:100] if plan.call in ("add", "scan") else KEYS
         self._key_count = 16 if plan.call.endswith("_many") else 2
 
@@ -164,10 +198,13 @@ class Crowd:
             self._set_slowness(running, plan.slowness)
             capacity = self._capacity(few)
             self._set_slowness(running, 0)
-            crowd, bystander = [self._connect() for _ in range(plan.clients)], self._connect()
+            crowd = [self._connect(each) for each in islice(cycle(plan.timeouts), plan.clients)]
+            bystander, loaders = self._connect(), [self._connect() for _ in range(plan.loaders)]
             losses, terms = self._hold(bystander), self._terms()
             self._set_slowness(running, plan.slowness)
             during, after, half = Counter(), Counter(), plan.seconds / 2
+            loading = gatherResults([ensureDeferred(self._load(each)) for each in loaders])
+            began = self._clock.now
             self._offer(crowd, plan.times * capacity, half, during)
             if plan.fault:
                 self._fail_a_leader(bystander)
@@ -176,9 +213,12 @@ class Crowd:
             before = [each.records_read for each in disks]
             goodput = self._offer(crowd, plan.times * capacity, half, during)
             records = max(disk.records_read - n for disk, n in zip(disks, before, strict=True))
+            self._is_loading = False
+            loads = network.result_of(loading)
+            loaded_per_second = sum(map(sum, loads)) / (self._clock.now - began)
             self._offer(crowd, NORMAL_PART * capacity, TIMEOUT_SECONDS, Counter())
             self._offer(crowd, NORMAL_PART * capacity, half / 2, after)
-            network.run(TIMEOUT_SECONDS + 0.2)
+            network.run(max(TIMEOUT_SECONDS, *plan.timeouts) + 0.2)
             return Result(
                 capacity,
                 goodput,
@@ -188,7 +228,20 @@ class Crowd:
                 self._terms() - terms,
                 max(each.longest_seconds for each in running),
                 records / half / plan.disk if plan.disk else 0.0,
+                1 - during["done"] / max(1, during["begun"]),
+                loaded_per_second,
+                min(map(len, loads), default=0),
             )
+
+    async def _load(self, client):
+        """Write new keys until the overload ends. Return the sizes of the successful calls."""
+        sizes = []
+        while self._is_loading:
+            keys = [*islice(self._new_keys, self._random.choice(self._plan.sizes))]
+            with suppress(NotDone, OutcomeUnknown, ManyFailed):
+                await client.put_many(dict.fromkeys(keys, VALUE))
+                sizes.append(len(keys))
+        return sizes
 
     def _hold(self, client):
         """Take locks, a lease and a claim. The returned list gets an item for each loss."""
@@ -215,10 +268,10 @@ class Crowd:
         else:
             self._network.host(ip_of(number)).freeze()
 
-    def _connect(self):
+    def _connect(self, timeout_seconds=TIMEOUT_SECONDS):
         """A client with its connections and sessions."""
         host, peers = self._network.host(next(self._ips)), map(str, self._cluster.addresses)
-        options = {"timeout_seconds": TIMEOUT_SECONDS, "random": self._random.random}
+        options = {"timeout_seconds": timeout_seconds, "random": self._random.random}
         client = Client(host, peers, insecure=True, **options)
         self._network.result_of(client.put_many(dict.fromkeys(KEYS[:100], VALUE)))
         if self._plan.call in ("enqueue", "job"):
@@ -279,16 +332,21 @@ def main(arguments):
     choices = {"call": [*CALLS], "groups": LAYOUTS, "fault": ["kill", "freeze"]}
     parser.add_argument("--draw", action="store_true", help="let the seed choose the plans")
     for name, default in Plan._field_defaults.items():
+        kind, nargs = (type(default[0]), "+") if type(default) is tuple else (type(default), None)
         parser.add_argument(
-            f"--{name}", type=type(default), default=default, choices=choices.get(name)
+            f"--{name}", type=kind, nargs=nargs, default=default, choices=choices.get(name)
         )
     asked = vars(parser.parse_args(arguments))
     is_drawn, plan = asked.pop("draw"), Plan(**asked)
     for name in ("clients", "times", "partitions", "seconds", "slowness"):
         if not 0 < getattr(plan, name) < math.inf:
             parser.error(f"--{name} must be above 0")
-    if not 0 <= plan.disk < math.inf:
-        parser.error("--disk must be at least 0")
+    for name in ("timeouts", "sizes"):
+        if not all(0 < each < math.inf for each in getattr(plan, name)):
+            parser.error(f"--{name} must be above 0")
+    for name in ("disk", "loaders"):
+        if not 0 <= getattr(plan, name) < math.inf:
+            parser.error(f"--{name} must be at least 0")
     be_silent()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
     plans = draw(plan.seed) if is_drawn else [plan]

@@ -6,8 +6,9 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.wire.connection import admission_control
 from tests.releases import REPOSITORY
-from tests.simulation.crowd import Crowd, Plan, Result
+from tests.simulation.crowd import BATCH, LAYOUTS, Crowd, Plan, Result, draw
 
 
 class CrowdTests(SynchronousTestCase):
@@ -28,6 +29,50 @@ class CrowdTests(SynchronousTestCase):
         for use, failed in ((0.8, []), (0.79, ["disk is used"])):
             result = Result(100, 50, 0, 0, 0, 0, 0, use)
             self.assertEqual(result.failed_checks(Plan(disk=300)), failed)
+
+    def test_each_check_of_a_batch_can_fail(self):
+        good = Result(100, 50, 0, 0, 0, 0, 0, failed_part=0.02, loaded_per_second=40, loads_min=1)
+        self.assertEqual(good.failed_checks(BATCH), [])
+        for change, check in (
+            ({"failed_part": 0.021}, "small calls are served"),
+            ({"loaded_per_second": 39}, "the batch goes on"),
+            ({"loads_min": 0}, "no loader starves"),
+        ):
+            self.assertEqual(good._replace(**change).failed_checks(BATCH), [check])
+
+    def test_the_campaign_mixes_sizes_and_timeouts_in_each_layout(self):
+        mixed = [each for each in draw(0) if each.loaders]
+        self.assertEqual(tuple(each.groups for each in mixed), LAYOUTS)
+        for plan in mixed:
+            self.assertGreater(min(len({*plan.sizes}), len({*plan.timeouts})), 1)
+
+
+class BatchTests(SynchronousTestCase):
+    """No call of a site fails beside loaders, which write about as many keys as puts could."""
+
+    def check(self, groups, loaders):
+        plan = BATCH._replace(groups=groups, loaders=loaders)
+        result = Crowd(plan).run()
+        self.assertEqual((result.failed_part, result.failed_checks(plan)), (0, []), result)
+        self.assertGreater(result.loaded_per_second, 2 / 3 * result.capacity)
+
+    def test_four_loaders(self):
+        self.check("each", 4)
+
+    def test_eight_loaders(self):
+        self.check("each", 8)
+
+    def test_four_loaders_on_a_shared_log(self):
+        self.check("one", 4)
+
+    def test_eight_loaders_on_a_shared_log(self):
+        self.check("one", 8)
+
+    def test_the_check_notices_nodes_that_take_no_request_for_large(self):
+        """Then all callers pay for a loader's request."""
+        self.patch(admission_control, "TURN_WEIGHT_MAX", 10_000)
+        plan = BATCH._replace(groups="one", loaders=8)
+        self.assertIn("small calls are served", Crowd(plan).run().failed_checks(plan))
 
 
 class DeterminismTests(SynchronousTestCase):
