@@ -1,6 +1,9 @@
-"""Runs ``manage.py test`` on three temporary nodes, with an empty store for each test::
+"""Runs ``manage.py test`` on three temporary nodes, with a store of its own for each test::
 
     TEST_RUNNER = "kvtwist.testing.django_runner.KvtwistRunner"
+
+A store is a key prefix. Each test begins with a copy of what the set-up of its class has written,
+such as a login, as it does with the database.
 
 The processes of ``--parallel`` share the nodes. They inherit the redirection, by a fork or from
 their environment.
@@ -14,13 +17,17 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from itertools import count
+from math import ceil
 from typing import Any
+from unittest import TestCase, TestSuite
+from unittest.mock import patch
 
 from django.conf import settings
 from django.core.management import CommandError
-from django.test.runner import DiscoverRunner, ParallelTestSuite, RemoteTestResult, RemoteTestRunner
+from django.test.runner import DiscoverRunner
 from django.utils.module_loading import import_string
 
+from kvtwist.blocking import Client
 from kvtwist.client import redirects
 from kvtwist.client.client import peer_addresses
 from kvtwist.core.address import Address
@@ -33,41 +40,65 @@ __all__ = ["KvtwistRunner"]
 _numbers = count(1)
 
 
-def _empty_store() -> None:
-    """Give clients and new subprocesses a prefix that nothing has used yet."""
-    if redirects.active is None:
-        raise RuntimeError("kvtwist's redirection has not reached this process: omit --parallel")
-    prefix = f"test-{os.getpid()}-{next(_numbers)}:"
-    redirects.active = redirects.active._replace(prefix=prefix.encode())
-    os.environ[redirects.VARIABLE] = redirects.active.as_text()
+class _Stores:
+    """Gives each class and each test its prefix, in one process."""
+
+    def __init__(self, redirect: redirects.Redirect, kv: Client) -> None:
+        self._redirect = redirect
+        self._kv = kv
+        self._begin_class()
+
+    def _begin_class(self) -> None:
+        self._class_prefix = self._use(_new_prefix())
+        self._class_values: dict[int | None, dict[bytes, bytes]] | None = None  # by TTL
+
+    def begin_test(self, test: TestCase) -> None:
+        if self._class_values is None:
+            self._class_values = {}
+            for item in self._kv.with_prefix(self._class_prefix).scan():
+                seconds = None if item.ttl_seconds is None else max(1, ceil(item.ttl_seconds))
+                self._class_values.setdefault(seconds, {})[item.key] = item.value
+            test.addClassCleanup(self._begin_class)
+        own = self._kv.with_prefix(self._use(_new_prefix()))
+        for seconds, values in self._class_values.items():
+            own.put_many(values, ttl_seconds=seconds)
+
+    def end_test(self) -> None:
+        self._use(self._class_prefix)
+
+    def _use(self, prefix: bytes) -> bytes:
+        redirects.active = self._redirect._replace(prefix=prefix)
+        os.environ[redirects.VARIABLE] = redirects.active.as_text()
+        return prefix
 
 
-class _Isolating:
-    """A mixin for the result of tests, which is told of each test before its ``setUp``."""
-
-    def startTest(self, test: object) -> None:
-        _empty_store()
-        super().startTest(test)  # type: ignore[misc]
-
-    def stopTest(self, test: object) -> None:
-        super().stopTest(test)  # type: ignore[misc]
-        _empty_store()  # for the next ``setUpClass``
+def _new_prefix() -> bytes:
+    return b"test-%d-%d:" % (os.getpid(), next(_numbers))
 
 
-class _RemoteResult(_Isolating, RemoteTestResult):  # type: ignore[misc]
-    pass
+class _IsolatingSuite(TestSuite):
+    """Hooks into the result that it gets, because other runners bring result classes of their own.
 
+    A result is told of each test before its ``setUp``, and after its cleanups.
+    """
 
-class _RemoteRunner(RemoteTestRunner):  # type: ignore[misc]
-    resultclass = _RemoteResult
+    def run(self, result: Any, debug: bool = False) -> Any:
+        if (redirect := redirects.active) is None:
+            raise RuntimeError("kvtwist's redirection has not reached the process of these tests")
+        start, stop, peers = result.startTest, result.stopTest, map(str, redirect.peers)
+        with Client(peers, timeout_seconds=START_SECONDS, insecure=True, cluster_id="") as kv:
+            stores = _Stores(redirect, kv)
 
-    def run(self, test: object) -> Any:
-        _empty_store()
-        return super().run(test)
+            def start_test(test: TestCase) -> None:
+                stores.begin_test(test)
+                start(test)
 
+            def stop_test(test: TestCase) -> None:
+                stop(test)
+                stores.end_test()
 
-class _ParallelSuite(ParallelTestSuite):  # type: ignore[misc]
-    runner_class = _RemoteRunner
+            with patch.multiple(result, startTest=start_test, stopTest=stop_test):
+                return super().run(result, debug)
 
 
 class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
@@ -80,14 +111,16 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
     """
 
     kvtwist_redirect: str | Iterable[str] = ()
-    kvtwist_start_seconds = START_SECONDS
-    parallel_test_suite = _ParallelSuite
+    kvtwist_start_seconds: Any = START_SECONDS
+    test_suite = _IsolatingSuite
 
     def run_tests(self, *arguments: Any, **keywords: Any) -> Any:
         if sys.platform == "win32":
             raise CommandError("KvtwistRunner needs Linux or macOS, because it starts nodes")
-        option = "the runner's attribute kvtwist_start_seconds"
-        cluster = TemporaryCluster(self._real_addresses(), self.kvtwist_start_seconds, option)
+        option, seconds = "the runner's attribute kvtwist_start_seconds", self.kvtwist_start_seconds
+        if not (isinstance(seconds, int | float) and seconds > 0):
+            raise CommandError(f"{option} is a positive number, not {seconds!r}")
+        cluster = TemporaryCluster(self._real_addresses(), seconds, option)
         with closing(cluster):
             try:
                 cluster.redirect_whole_run()
@@ -100,10 +133,6 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
                     logging.WARNING,
                 )
             return super().run_tests(*arguments, **keywords)
-
-    def get_resultclass(self) -> type:
-        base = super().get_resultclass() or self.test_runner.resultclass
-        return type(base.__name__, (_Isolating, base), {})
 
     def _real_addresses(self) -> set[Address]:
         named = (self.kvtwist_redirect, *_peers_in_settings())

@@ -39,17 +39,20 @@ if "EARLY" in os.environ:
     kv.get("real")
 """
 OWN_RUNNER = """
-import os
+import json, os, unittest
 from kvtwist.testing.django_runner import KvtwistRunner
 
 class Runner(KvtwistRunner):
     kvtwist_redirect = os.environ.get("IN_CODE", "")
-    kvtwist_start_seconds = float(os.environ.get("START_SECONDS", 60))
+    kvtwist_start_seconds = json.loads(os.environ.get("START_SECONDS", "60"))
+
+    def run_suite(self, suite):  # as runners with reports of their own do
+        return unittest.TextTestRunner().run(suite)
 """
 TESTS = """
 import atexit, os, subprocess, sys, time
 from django.core.cache import cache
-from django.test import SimpleTestCase
+from django.test import Client, SimpleTestCase
 from store import kv
 
 kv.put("at import", "")
@@ -58,11 +61,22 @@ atexit.register(kv.put, "at exit", "")
 class First(SimpleTestCase):
     @classmethod
     def setUpClass(cls):
-        assert not kv.get("mine")
-        kv.put("for the class", "")
+        assert not kv.get("mine") and not kv.get("at import") and not kv.get("torn down")
+        cls.browser = Client()
+        cls.key = cls.browser.session.session_key
+        cache.set(cls.__name__, "for the class", 500)
+
+    @classmethod
+    def tearDownClass(cls):
+        assert cache.get(cls.__name__)
+        kv.put("torn down", "")
 
     def test_one(self):
-        self.assertEqual([*kv.scan()], [])
+        cached, session = kv.scan()
+        self.assertTrue(400 < cached.ttl_seconds <= 500)
+        self.assertEqual(cache.get(type(self).__name__), "for the class")
+        self.assertTrue(self.browser.session.exists(self.key))
+        self.browser.session.flush()
         cache.clear()
         cache.set("a", 1)
         self.client.session.save()
@@ -121,9 +135,7 @@ class RunnerTests(SynchronousTestCase):
             self.assert_passes("--parallel=2", IN_SETTINGS=self.real.peers, START=method)
 
     def test_addresses_in_the_code_and_a_call_before_the_runner_exists(self):
-        output = self.assert_passes(
-            "--debug-sql", IN_CODE=self.real.peers, RUNNER="own.Runner", EARLY=1
-        )
+        output = self.assert_passes(IN_CODE=self.real.peers, RUNNER="own.Runner", EARLY=1)
         self.assertIn("which is not the test cluster", output)
 
     def test_ctrl_c(self):
@@ -137,5 +149,6 @@ class RunnerTests(SynchronousTestCase):
         own = {"RUNNER": "own.Runner", "KVTWIST_PEERS": self.real.peers}
         slow = self.start(START_SECONDS=0.01, **own)
         self.assert_ends(slow, 1, "CommandError: a node did not start in 0.01 s")
+        self.assert_ends(self.start(START_SECONDS='"60"', **own), 1, "is a positive number")
         wrong = self.start(IN_SETTINGS="no address", IN_CODE=self.real.peers, **own)
         self.assert_ends(wrong, 1, "CommandError: kvtwist_redirect, KVTWIST or CACHES")
