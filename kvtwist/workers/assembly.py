@@ -49,8 +49,8 @@ def assemble(
         handle = consumer.handle
         if threads is None:
             return aio_work.start(partial(handle, aio.Job(job)), task_variables.new_context())
-        run = partial(consumer.run, variables, job.value)
-        return threads.start(partial(handle, blocking.Job(job)), run)
+        own = blocking.Job(job)
+        return threads.start(partial(handle, own), partial(consumer.run, variables, own))
 
     workers, repeats = [], []
     listed: dict[Worker, tuple[Source, int]] = {}

@@ -67,12 +67,14 @@ class Consumer(NamedTuple):
     options: Options
     policy: Mapping[str, Any]
     pool: PoolOptions
-    load: Callable[[ThreadVariables, bytes], None] | None = None
+    load: Callable[[ThreadVariables, blocking.Job], None] | None = None
 
-    def run(self, variables: ThreadVariables, value: bytes, call: Callable[[], object]) -> object:
-        """Make the *call* of a plain handler, for the job with this *value*."""
+    def run(
+        self, variables: ThreadVariables, job: blocking.Job, call: Callable[[], object]
+    ) -> object:
+        """Make the *call* of a plain handler, for this *job*."""
         if self.load is not None:
-            self.load(variables, value)
+            self.load(variables, job)
         return variables.run(call)
 
 

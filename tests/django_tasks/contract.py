@@ -138,6 +138,20 @@ def test_older_workers_and_readers_find_the_first_attempt(pool, start_worker, kv
     assert outcome(result) == ("RUNNING", 1, [])
 
 
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_a_crash_during_the_import_is_no_attempt(pool, start_worker, kvtwist_client):
+    call = Call("tests.django_tasks.fragile.attempt", [], {})
+    jobs = kvtwist_client.queue("r:default")
+    job = jobs.put(encoded(call))
+    worker = start_worker("--backend=retrying", "--claim-ttl=3", f"--pool={pool}")
+    if pool == "thread":
+        assert worker.wait() == -signal.SIGKILL
+        start_worker("--backend=retrying")
+    jobs.wait(job, timeout_seconds=60)
+    result = task_backends["retrying"].get_result(f"default:{job}")
+    assert (*outcome(result), result.return_value) == ("SUCCESSFUL", 1, [], 1)
+
+
 def test_a_job_that_its_scope_has_put_back_is_no_attempt_of_the_task():
     result = shop.act.using(backend="retrying").enqueue("return")
     drain("--backend=retrying", "--job-scope=tests.django_tasks.shop:refusing_once")

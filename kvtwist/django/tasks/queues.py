@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -45,12 +46,6 @@ def split_result_id(result_id: str) -> tuple[str, str]:
     return unquote(name), job_id
 
 
-def load_task(variables: ThreadVariables, value: bytes) -> None:
-    """Import the task of the job with this *value*."""
-    with suppress(ValueError):  # `TaskQueue.run` raises it again, within the job scope
-        variables.load(read_call(value).task, find_task)
-
-
 class TaskQueue:
     """One of a backend's ``QUEUES``.
 
@@ -67,6 +62,7 @@ class TaskQueue:
         self._name = name
         self._options = options
         self._kv = shared_client()
+        self._imported = {*sys.modules}
         self._histories = helper_prefix("queue", options.prefix + name) + b"history:"
         self.jobs = self._kv.queue(
             options.prefix + name,
@@ -100,12 +96,25 @@ class TaskQueue:
             history.finished_at = job.failed_at
         return self.task_result(job_id, read_call(job.value), history, STATUSES[job.state])
 
+    def load(self, variables: ThreadVariables, job: Job) -> None:
+        """Import the task of *job*. A worker that dies meanwhile has not attempted the task."""
+        try:
+            name = read_call(job.value).task
+        except ValueError:
+            return  # `run` raises it again, within the job scope
+        module = name.rpartition(".")[0]
+        if job._attempt.first_put is not None and module not in self._imported:
+            job._attempt.first_put = None
+            self._kv.delete(self._key(job.id), held=job)
+        variables.load(name, find_task)
+
     def run(self, job: Job) -> None:
         """The worker's handler."""
         call, history = read_call(job.value), self._begin(job)
         result = None
         try:
             result = self.task_result(job.id, call, history, "RUNNING")
+            self._imported.add(call.task.rpartition(".")[0])
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
             value = normalize_json(self._call(result.task, *context, *result.args, **result.kwargs))
@@ -156,8 +165,8 @@ class TaskQueue:
         return task.call(*args, **kwargs)
 
     def _begin(self, job: Job) -> History:
-        if isinstance(first := job._attempt.first_value, bytes):
-            return read_history(first)
+        if (first := job._attempt.first_put) is not None and isinstance(first.value, bytes):
+            return read_history(first.value)
         history, run = self._history(job.id), _new_run(os.getpid())
         if (history.runs or job.attempt > 1) and (info := self.jobs.show(job.id)):
             history.settle(info)

@@ -84,10 +84,10 @@ class Child:
             self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     def _serve_plain(self) -> None:
-        def run(value: bytes, call: Callable[[], object]) -> object:
+        def run(job: blocking.Job, call: Callable[[], object]) -> object:
             try:
                 self._is_handling = True
-                return self._consumer.run(variables, value, call)
+                return self._consumer.run(variables, job, call)
             finally:
                 self._is_handling = False
 
@@ -98,8 +98,9 @@ class Child:
         while not self._worker.is_killed and (job := self._worker.jobs.get()):
             attempt: Any = RemoteAttempt(self._worker, loop, source, job)
             self._leftovers.begin_job()
-            call = partial(self._consumer.handle, _PlainJob(Job(attempt)))
-            self._report(outcome_of(call, partial(run, attempt.value)), attempt)
+            own = _PlainJob(Job(attempt))
+            call = partial(self._consumer.handle, own)
+            self._report(outcome_of(call, partial(run, own)), attempt)
 
     async def _serve_tasks(self) -> None:
         async def handle(job: aio.Job) -> object:

@@ -127,7 +127,7 @@ class RemoteAttempt:
     def __init__(
         self, worker: WorkerConnection, loop: asyncio.AbstractEventLoop, source: Source, job: Any
     ) -> None:
-        self._number, self.place, attempt, self.value, self.first_value, *lease = job
+        self._number, self.place, attempt, self.value, self.first_put, *lease = job
         self._fence, self.token, end, trace = lease
         tracer = source.kv.links.on_call
         self.span = tracer._remote_span(trace) if trace and isinstance(tracer, JobTracer) else None

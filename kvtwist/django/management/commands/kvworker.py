@@ -16,7 +16,7 @@ from kvtwist.django.management.job_timeout import JobTimeout, unwrapped
 from kvtwist.django.tasks import KvtwistBackend
 from kvtwist.django.tasks.framework import require_tasks, tasks
 from kvtwist.django.tasks.options import scheduled_tasks
-from kvtwist.django.tasks.queues import TaskQueue, load_task
+from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS
@@ -188,7 +188,7 @@ def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], l
             first_write=queue.first_history if scope is None else None,
             grace_seconds=options["grace"],
             until_empty=options["until_empty"],
-        )._replace(load=load_task)
+        )._replace(load=queue.load)
         for name, queue in queues.items()
     ]
     schedules = [

@@ -50,7 +50,7 @@ class Attempt:
     """One attempt of one job. Only `fire` changes its state.
 
     :ivar note: as the claim stores it.
-    :ivar first_write: what its claim has committed for `Source.first_write`.
+    :ivar first_put: what its claim has committed for `Source.first_write`.
     :ivar is_dead: whether this attempt has made the job a dead letter.
     :ivar end_handler: is called with the event that ends a handler of ``work``.
     :ivar error_type: the class of the exception, or the name of the event, that it has failed by.
@@ -62,7 +62,7 @@ class Attempt:
     writes: JobWrites
 
     span: JobSpan | None = None
-    first_write: Put | None = None
+    first_put: Put | None = None
     error_type = ""
     is_put_back = False
     _progress: ProgressWriter | None = None
@@ -103,11 +103,6 @@ class Attempt:
         self.claim, self.value = claim, value
         self.writes = JobWrites(self.source, self.source.layout, self.place, claim)
         self.fire(Event.CLAIM)
-
-    @property
-    def first_value(self) -> object:
-        """The value of `first_write`, which a pool's child gets too."""
-        return self.first_write and self.first_write.value
 
     def begin(self) -> None:
         """Note that the program gets the job."""

@@ -49,7 +49,7 @@ class ClaimRequest:
             results = await self._write_or_undo()
         fence = self._fence(results)
         if record is None:
-            deletes = (*layout.leave(place), *layout.cleanup(place), *self._undo_first_write())
+            deletes = (*layout.leave(place), *layout.cleanup(place), *self._undo_first_put())
             await kv.batch(*deletes, when=[fence])
             return
         if not is_in_time(kv, began, self.ttl_seconds):
@@ -74,8 +74,8 @@ class ClaimRequest:
         attempt, source, finished = self.attempt, self.attempt.source, self.finished
         layout, when = source.layout, [*self.when]
         writes: list[Put | Delete] = [self._put(), *layout.enter(attempt.place, attempt.note)]
-        if attempt.first_write is not None:
-            writes.append(attempt.first_write)
+        if attempt.first_put is not None:
+            writes.append(attempt.first_put)
         if finished is not None:
             writes += [*layout.remove(finished.place), *layout.cleanup(finished.place)]
             writes += finished.writes.progress_cleanup()
@@ -96,12 +96,12 @@ class ClaimRequest:
         writes: tuple[Put | Delete, ...] = (
             Delete(self._key(CLAIM)),
             *source.layout.enter(self.attempt.place, self.before),
-            *self._undo_first_write(),
+            *self._undo_first_put(),
         )
         return source.kv.batch(*writes, when=[self._fence(results)])
 
-    def _undo_first_write(self) -> list[Delete]:
-        return [] if (put := self.attempt.first_write) is None else [Delete(put.key)]
+    def _undo_first_put(self) -> list[Delete]:
+        return [] if (put := self.attempt.first_put) is None else [Delete(put.key)]
 
     def _put(self) -> Put:
         return Put(self._key(CLAIM), self.attempt.note.worker, self.ttl_seconds)

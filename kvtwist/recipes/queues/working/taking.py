@@ -193,7 +193,7 @@ async def _claim(
     note = before.begun(unique_name().decode(), is_alone, source.seconds())
     attempt = Attempt(source, entry.place, note)
     if source.first_write is not None and not (before.worker or before.attempt):
-        attempt.first_write = source.first_write(attempt.id)
+        attempt.first_put = source.first_write(attempt.id)
     running.add(attempt)
     try:
         await ClaimRequest(attempt, _unchanged(source, entry), before, ttl_seconds, finished).send()

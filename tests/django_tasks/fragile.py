@@ -1,0 +1,16 @@
+"""A task whose first import kills its worker."""
+
+import os
+import signal
+
+from django.tasks import task
+
+from kvtwist.django.clients import shared_client
+
+if shared_client().add("imported", ""):
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task(takes_context=True)
+def attempt(context):
+    return context.attempt
