@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from copy import copy
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import timedelta
 from hashlib import sha256
 from itertools import islice
@@ -38,6 +38,8 @@ DELETED_AT_ONCE: Final = 1000
 CULLING_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 """Django's, and without effect here: entries only expire."""
 
+_must_raise = ContextVar("kvtwist_must_raise", default=False)
+
 
 class KvtwistCache(BaseCache):  # type: ignore[misc]
     """A cache whose keys begin with ``django:cache:KEY_PREFIX:``, whatever its ``KEY_FUNCTION``.
@@ -58,7 +60,11 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         self._kv = shared_client(**options | ({"peers": location} if location else {}))
         # Quoted, so that no namespace begins with another one, or has a hash tag.
         self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
-        self._ignored: tuple[type[KvtwistError], ...] = OUTAGE_ERRORS if ignores else ()
+        self._ignores = bool(ignores)
+
+    @property
+    def _ignored(self) -> tuple[type[KvtwistError], ...]:
+        return OUTAGE_ERRORS if self._ignores and not _must_raise.get() else ()
 
     @property
     def _guarded(self) -> Client | CircuitBreaker:
@@ -103,7 +109,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         if (value := self.get(key, MISSING, version=version)) is not MISSING:
             return value
         value = default() if callable(default) else default
-        if (added := self._add_at_once(key, value, timeout, version)) is not MISSING:
+        if (added := self._add_without_read(key, value, timeout, version)) is not MISSING:
             return added
         with suppress(*self._ignored):
             self.add(key, value, timeout=timeout, version=version)
@@ -115,16 +121,18 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         if (value := await self.aget(key, MISSING, version=version)) is not MISSING:
             return value
         value = default() if callable(default) else default
-        added = await sync_to_async(self._add_at_once)(key, value, timeout, version)
+        added = await sync_to_async(self._add_without_read)(key, value, timeout, version)
         if added is not MISSING:
             return added
         with suppress(*self._ignored):
             await self.aadd(key, value, timeout=timeout, version=version)
         return await self.aget(key, value, version=version)
 
-    def _add_at_once(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
-        """Add an entry without a read, and return what a read would give; else `MISSING`."""
-        if any(getattr(getattr(self, name), "__func__", None) is not own for name, own in _PLAIN):
+    def _add_without_read(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
+        """Add an entry, and return what a read would give; `MISSING` if Django's way must run."""
+        if any(
+            getattr(getattr(self, name), "__func__", None) is not own for name, own in _ORIGINALS
+        ):
             return MISSING  # a subclass, a mock or a monitor expects its calls
         stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
         if seconds == 0:
@@ -168,18 +176,12 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         raise ValueError(f"Key '{key}' not found")
 
     def incr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        return super(KvtwistCache, self._raising()).incr_version(key, delta, version)
+        with _raising():
+            return super().incr_version(key, delta, version)
 
     async def aincr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        return await super(KvtwistCache, self._raising()).aincr_version(key, delta, version)
-
-    def _raising(self) -> KvtwistCache:
-        """Return this cache without ``IGNORE_EXCEPTIONS``, for methods that read to invalidate."""
-        if not self._ignored:
-            return self
-        raising = copy(self)
-        raising._ignored = ()
-        return raising
+        with _raising():
+            return await super().aincr_version(key, delta, version)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
@@ -268,7 +270,17 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         return self._namespace + name
 
 
-_PLAIN: Final = [(name, getattr(KvtwistCache, name)) for name in ("get", "add", "aget", "aadd")]
+_ORIGINALS: Final = [(name, getattr(KvtwistCache, name)) for name in ("get", "add", "aget", "aadd")]
+
+
+@contextmanager
+def _raising() -> Generator[None]:
+    """Suspend ``IGNORE_EXCEPTIONS``, for methods that read and set in order to invalidate."""
+    token = _must_raise.set(True)
+    try:
+        yield
+    finally:
+        _must_raise.reset(token)
 
 
 def _value(key: bytes, record: Record | None) -> Any:

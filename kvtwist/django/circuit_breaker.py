@@ -5,6 +5,9 @@ succeed. A partition counts as down while its probe has run for more than a mome
 first call waits for its timeout, and one dead partition leaves the others in use. Reads and writes
 count apart, because a full or stalled disk fails only writes.
 
+An overloaded node admits some probes, but few calls. So a partition that fails again after its
+probe has succeeded is *held down* for a growing time. If several have lately, all are.
+
 All this runs on the client's thread, so it needs no lock.
 """
 
@@ -36,8 +39,9 @@ PROBE_SECONDS: Final = 0.25
 """A healthy partition answers a probe within this time."""
 PROBE_PAUSE_SECONDS: Final = 0.5
 PROBE_TTL_SECONDS: Final = 1.0
+HOLD_DOWN_SECONDS: Final = (5.0, 10.0, 20.0, 30.0)
 QUIET_SECONDS: Final = 5.0
-"""An outage has ended when nothing has failed for so long. Overload comes and goes."""
+"""An outage has ended when nothing has failed for so long, besides the timeout of a call."""
 _UNKNOWN_PARTITION: Final = -1
 """Stands for all partitions until the client has a map."""
 
@@ -59,42 +63,54 @@ class _Outage:
         self._client, self._kv = client, client._kv
         self._namespace = namespace
         self._down_from: dict[tuple[int, bool], float] = {}  # by partition, and whether for writes
-        self._overloaded_until = {False: -inf, True: -inf}
-        self._failed_at = self._kv.seconds()
+        self._began_at = self._failed_at = self._kv.seconds()
+        self._later_failures: list[tuple[float, set[int]]] = []  # when, and in which partitions
         self._probe_keys: dict[int, bytes] = {}
 
     def blocks(self, key: bytes, is_write: bool) -> bool:
-        now = self._kv.seconds()
-        down_from = self._down_from.get((self._partition(key), is_write), inf)
-        return now >= down_from or now < self._overloaded_until[is_write]
+        return self._kv.seconds() >= self._down_from.get((self._partition(key), is_write), inf)
 
-    async def note(self, errors: Mapping[bytes, KvtwistError], is_write: bool) -> None:
+    async def note(
+        self, errors: Mapping[bytes, KvtwistError], is_write: bool, sent_at: float
+    ) -> None:
         """Learn from the *errors* of a call, by key. Return when it is known what is down."""
-        kv, is_known = self._kv, all(self.blocks(key, is_write) for key in errors)
+        kv, failed = self._kv, {self._partition(k) for k in errors if not self.blocks(k, is_write)}
         self.cause, self._failed_at = str(next(iter(errors.values()))), kv.seconds()
-        if any(isinstance(each, Overloaded) for each in errors.values()):
-            # A node may admit a probe, but not the larger calls of a page.
-            self._overloaded_until[is_write] = self._failed_at + kv.timeout_seconds
-        if is_known:
+        if not failed:
             return
-        for number in range(len(kv.runner.leaders.partitions)) or [_UNKNOWN_PARTITION]:
-            for probe in ((number, False), (number, True)):
-                if probe not in self._down_from:
-                    self._down_from[probe] = self._failed_at + PROBE_SECONDS
-                    Deferred.fromCoroutine(self._probe(*probe)).addErrback(log_if_bug)
+        numbers = {*range(len(kv.runner.leaders.partitions))} or {_UNKNOWN_PARTITION}
+        if sent_at > self._began_at:
+            since = self._failed_at - 2 * HOLD_DOWN_SECONDS[-1]
+            earlier = [each for each in self._later_failures if each[0] > since]
+            self._later_failures = [*earlier, (self._failed_at, failed)]
+            seconds = HOLD_DOWN_SECONDS[min(len(earlier), len(HOLD_DOWN_SECONDS) - 1)]
+            are_several = len(failed.union(*(each for _, each in earlier))) > 1
+            for number in numbers if are_several else failed:
+                for kind in {is_write, True}:
+                    self._start_probe(number, kind, self._failed_at, seconds)
+        for number in numbers:
+            for kind in (False, True):
+                self._start_probe(number, kind, self._failed_at + PROBE_SECONDS, 0.0)
         await kv.links.pause(PROBE_SECONDS)
+
+    def _start_probe(self, number: int, is_write: bool, down_from: float, delay: float) -> None:
+        if (number, is_write) not in self._down_from:
+            self._down_from[number, is_write] = down_from
+            Deferred.fromCoroutine(self._probe(number, is_write, delay)).addErrback(log_if_bug)
 
     async def wait_for_end(self) -> None:
         kv = self._kv
         while not kv.links.is_stopped:
-            if not self._down_from and kv.seconds() > self._failed_at + QUIET_SECONDS:
+            quiet_seconds = kv.seconds() - self._failed_at - kv.timeout_seconds
+            if not self._down_from and quiet_seconds > QUIET_SECONDS:
                 kv.links.log.report("the cache", "works again")
                 return
             await kv.links.pause(PROBE_PAUSE_SECONDS)
 
-    async def _probe(self, number: int, is_write: bool) -> None:
+    async def _probe(self, number: int, is_write: bool, delay_seconds: float) -> None:
         kv, key = self._kv, self._probe_key(number)
         try:
+            await kv.links.pause(delay_seconds)
             while not kv.links.is_stopped:
                 with suppress(*OUTAGE_ERRORS):
                     if is_write:
@@ -141,7 +157,7 @@ async def guarded(
     :raises Unavailable: if that leaves none.
     :raises ManyFailed: if it leaves only some. *call* must then return a dictionary by key.
     """
-    name = client._kv.links, client._kv.prefix
+    name, sent_at = (client._kv.links, client._kv.prefix), client._kv.seconds()
     skipped: dict[bytes, KvtwistError] = {}
     if (outage := _outages.get(name)) is not None:
         refusal = Unavailable(f"the cache has an outage, so this was not tried: {outage.cause}")
@@ -154,7 +170,7 @@ async def guarded(
     except KvtwistError as error:
         if errors := _outage_errors(error, keys):
             outage = _outages.get(name) or _begin_outage(client, namespace, error)
-            await outage.note(errors, is_write)
+            await outage.note(errors, is_write, sent_at)
         if not skipped:
             raise
         if isinstance(error, ManyFailed):

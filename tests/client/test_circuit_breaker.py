@@ -1,5 +1,7 @@
 """Calls of a cache with ``IGNORE_EXCEPTIONS`` fail at once while their partitions are down."""
 
+import contextlib  # trial gives the name `suppress` a meaning
+
 from twisted.internet.defer import Deferred, fail, gatherResults
 
 from kvtwist.core.cluster.groups import FIRST_PARTITION_GROUP
@@ -9,6 +11,7 @@ from kvtwist.django.circuit_breaker import OUTAGE_ERRORS, QUIET_SECONDS, guarded
 from kvtwist.errors import ManyFailed, Overloaded, TooLarge, Unavailable
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase
+from tests.node.replication import test_slow_reads
 
 TIMEOUT = 3.0
 KEYS = [b"c:%d" % number for number in range(20)]
@@ -60,7 +63,7 @@ class Case(DurableCase):
     def assert_recovers(self):
         self.cluster.run(5)
         self.assertEqual(self.page()[1:], (KEYS, KEYS))
-        self.cluster.run(QUIET_SECONDS + 2)
+        self.cluster.run(QUIET_SECONDS + TIMEOUT + 2)
         self.assertEqual(self.lines, ["has an outage", "works again"])
         self.assertEqual(circuit_breaker._outages, {})
         self.assertIsNone(self.result(self.client.get(b"c:\xfe0")))
@@ -109,10 +112,23 @@ class EachTests(Case):
             disk.foreign_bytes = 0
         self.assert_recovers()
 
-    def test_an_overload_that_admits_the_probes(self):
-        refused = self.call(KEYS[:1], True, lambda *_: fail(Overloaded("busy")))
-        self.assertRaises(Overloaded, self.result, refused)
-        self.assertEqual(self.page()[1:], (KEYS, []))
+    def test_partitions_that_admit_only_probes(self):
+        """The first is held down alone."""
+
+        def refuse(key):
+            self.cluster.run(1)
+            self.assertRaises(Overloaded, self.result, self.call([key], True, lambda *_: busy()))
+            self.cluster.run(1)
+            return self.page()[1:]
+
+        def busy():
+            return fail(Overloaded("busy"))
+
+        others = [key for key in KEYS if partition_of(key, 8) != partition_of(KEYS[0], 8)]
+        self.assertEqual(refuse(KEYS[0]), (KEYS, KEYS))
+        self.assertEqual(refuse(KEYS[0]), (KEYS, others))
+        self.assertEqual(refuse(others[0]), (KEYS, []))
+        self.cluster.run(5)
         self.assert_recovers()
 
     def test_a_closed_client_stops_probing(self):
@@ -157,3 +173,35 @@ class DeadPartitionTests(Case):
             self.assertEqual({*failed.errors}, {*KEYS} - {*self.alive})
             self.assertIsInstance(failed.errors[KEYS[3]], Unavailable)
             self.assertLess(clock.now - began, seconds_max)
+
+
+class OverloadTests(test_slow_reads.SlowReadsCase):
+    def test_most_pages_do_not_wait(self):
+        """Ten processes with eight threads each would need ten times the disk's rate."""
+        self.patch(circuit_breaker, "_outages", {})
+        clients, clock, pages, lines = (
+            [self.connect(TIMEOUT) for _ in range(10)],
+            self.clock,
+            [],
+            [],
+        )
+        self.slow_down(1, rate=30)
+        settled, end = clock.now + 15, clock.now + 50
+
+        async def load_pages(client):
+            while (began := clock.now) < end:
+                for key in self.random.sample(test_slow_reads.KEYS, 20):
+                    with contextlib.suppress(*OUTAGE_ERRORS):
+                        await guarded(client, b"c:", [key], False, lambda kv, one: kv.get(*one))
+                pages.extend([clock.now - began] * (began > settled))
+                await client._kv.links.pause(0.5)
+
+        for client in clients:
+            client._kv.links.log.report = lambda subject, _: lines.append(subject)
+        loading = gatherResults([Deferred.fromCoroutine(load_pages(c)) for c in clients * 8])
+        self.cluster.run(50)
+        self.result(loading)
+        pages.sort()
+        self.assertLess(pages[len(pages) // 2], 0.1)
+        self.assertLess(pages[len(pages) * 9 // 10], TIMEOUT)  # calls that succeed are slow too
+        self.assertEqual(lines.count("the cache"), len(clients))

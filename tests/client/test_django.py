@@ -318,6 +318,7 @@ class IgnoreExceptionsTests(DjangoCase):
                 self.assertTrue(isinstance(raised, type) and issubclass(raised, failed), name)
         with mock.patch.object(cache, "get", wraps=cache.get):  # as monitors do
             self.assertEqual(cache.get_or_set("k", 7), 7)
+            self.assertRaises(Unavailable, cache.incr_version, "k")
 
     def test_it_is_off_by_default(self):
         (port,) = free_ports(1)

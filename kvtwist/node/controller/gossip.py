@@ -117,7 +117,7 @@ class MapGossip:
             self._tell_all()
 
     def needs_follower(self, leader: str, group: int) -> bool:
-        """Whether the member *leader* may be unable to commit. Up to 0.8.0, it would not tell."""
+        """Whether the member *leader* may be unable to commit. Up to 0.8.0, none reports that."""
         report = self.reports.get(leader)
         return report is not None and (report.stalled is None or group in report.stalled)
 

@@ -56,7 +56,7 @@ HAND_OVER_SECONDS_MAX: Final = 1.0
 BALANCED_SYNC_MS_MAX: Final = 200
 """On slower disks a transfer stops writes for seconds, which an even load is not worth."""
 STUCK_SECONDS: Final = 3.0
-COMMIT_TICKS_MAX: Final = 4
+STALLED_COMMIT_TICKS: Final = 4
 """A leader that commits nothing for so long needs the followers that replay."""
 HASTY_TICKS: Final = 20
 """Members get the map of a new layout at different times, and drop requests for votes till then."""
@@ -409,7 +409,7 @@ class ReplicaHost:
         """A commit may take two syncs: one that is under way, and its own."""
         sync_ticks = self.disk_speeds.commit_sync_ms.get(replica.group, 0) / 1000 / TICK_SECONDS
         raft = replica.raft
-        return replica.stalled_ticks >= COMMIT_TICKS_MAX + 2 * sync_ticks and any(
+        return replica.stalled_ticks >= STALLED_COMMIT_TICKS + 2 * sync_ticks and any(
             each.is_alive and each.match < raft.commit_index for each in raft.progress().values()
         )
 
