@@ -41,7 +41,7 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.connection.link import Link
 
 QUIET_ROUNDS_MAX: Final = 3
-"""After so many rounds without a `Gossip` from any member, a node asks for the map."""
+"""After so many rounds without a `Gossip` from a member that answers, a node asks it for the map."""
 ANSWER_TIMEOUT_SECONDS: Final = 5.0
 MATCHES_MAX: Final = 1 << 14
 """Enough for a node that leads 4,096 groups of three."""
@@ -87,7 +87,7 @@ class MapGossip:
     ) -> None:
         self._on_liveness = on_liveness
         self._own_report = Report()
-        self._quiet_rounds = 0
+        self._quiet_rounds: dict[str, int] = {}  # by connected member
         self.reports: dict[str, Report] = {}
         self.matches: Sequence[Match] = ()
         self._cluster = cluster
@@ -122,14 +122,21 @@ class MapGossip:
         return report is not None and (report.stalled is None or group in report.stalled)
 
     def _look(self) -> None:
-        """If other nodes answer, but none sends `Gossip`, this node may have been removed."""
+        """A member that answers, but sends no `Gossip`, may know that this node was removed.
+
+        Each counts apart, because nodes that were removed together still gossip with each other.
+        """
         self._tell_all()
-        self._quiet_rounds += 1
-        if self._quiet_rounds > QUIET_ROUNDS_MAX and not self._is_fetching:
-            connected = (each for each in self._peers.control() if each.connection is not None)
-            link = next(connected, None)
-            if link is not None:
-                self._fetch(link.address)
+        links = {
+            each.handshake.name: each
+            for each in self._peers.control()
+            if each.connection is not None and each.handshake and not each.silence.is_noted
+        }
+        rounds = self._quiet_rounds = {name: self._quiet_rounds.get(name, 0) + 1 for name in links}
+        name = max(rounds, key=rounds.__getitem__, default="")
+        if name and rounds[name] > QUIET_ROUNDS_MAX and not self._is_fetching:
+            rounds[name] = 0
+            self._fetch(links[name].address)
 
     def _map_changed(self, topology: Topology) -> None:
         members = {member.name for member in topology.members}
@@ -178,7 +185,7 @@ class MapGossip:
         theirs, saved = connection.handshake, self._cluster.saved
         if saved is not None and theirs is not None and self._cluster.has_member(theirs):
             self._cluster.member_heard(theirs)
-            self._quiet_rounds = 0
+            self._quiet_rounds[theirs.name] = 0
             self.reports[theirs.name] = _checked_report(theirs.name, arguments, saved)
             if arguments["liveness"]:
                 self._on_liveness(theirs.name, read_swim(arguments["liveness"]))

@@ -217,6 +217,25 @@ class LeavingTests(MembershipCase):
         self.cluster.run(10.0)
         self.assertIsInstance(self.cluster.fatal_errors.pop("node-2"), ConfigurationError)
 
+    def test_two_were_removed_while_they_were_away(self) -> None:
+        """They still gossip with each other. In one zone, they never have a majority."""
+        for number in (5, 6):
+            self.join(number, zone="late")
+        self.cluster.run(SETTLING_SECONDS)
+        for number in (5, 6):
+            self.cluster.crash(number)
+        self.cluster.run(2.0)
+        for number in (5, 6):
+            self.ask("remove", f"node-{number}")
+            self.cluster.run(SETTLING_SECONDS)
+        self.assertEqual(self.names, ["node-1", "node-2", "node-3", "node-4"])
+        for number in (5, 6):
+            self.join_again(number, zone="late")
+        self.cluster.run(15.0)
+        for number in (5, 6):
+            error = self.cluster.fatal_errors.pop(f"node-{number}", None)
+            self.assertIsInstance(error, ConfigurationError)
+
     def test_lost_for_long(self) -> None:
         """Other members get the replicas of one that stays away. No person must do anything."""
         self.ask("set", "replace-after", "20")
