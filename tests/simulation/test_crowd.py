@@ -50,8 +50,8 @@ class CrowdTests(SynchronousTestCase):
 class BatchTests(SynchronousTestCase):
     """No call of a site fails beside loaders, which write about as many keys as puts could."""
 
-    def check(self, groups, loaders):
-        plan = BATCH._replace(groups=groups, loaders=loaders)
+    def check(self, groups, loaders, **changes):
+        plan = BATCH._replace(groups=groups, loaders=loaders, **changes)
         result = Crowd(plan).run()
         self.assertEqual((result.failed_part, result.failed_checks(plan)), (0, []), result)
         self.assertGreater(result.loaded_per_second, 2 / 3 * result.capacity)
@@ -68,9 +68,12 @@ class BatchTests(SynchronousTestCase):
     def test_eight_loaders_on_a_shared_log(self):
         self.check("one", 8)
 
+    def test_new_jobs_are_small_calls(self):
+        self.check("one", 8, call="enqueue", times=0.1)
+
     def test_the_check_notices_nodes_that_take_no_request_for_large(self):
         """Then all callers pay for a loader's request."""
-        self.patch(admission_control, "TURN_WEIGHT_MAX", 10_000)
+        self.patch(admission_control, "SMALL_WEIGHT_MAX", 10_000)
         plan = BATCH._replace(groups="one", loaders=8)
         self.assertIn("small calls are served", Crowd(plan).run().failed_checks(plan))
 

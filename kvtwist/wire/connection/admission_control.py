@@ -33,6 +33,7 @@ from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.request_kinds import (
     BYTES_PER_WEIGHT,
+    JOB_WEIGHT,
     estimate_weight,
     is_transaction,
     is_urgent,
@@ -48,7 +49,9 @@ ENGINE_POLL_SECONDS: Final = 0.005
 MEASURE_EVERY: Final = 16
 """Iterations are measured after so many requests, since a timer for each would cost too much."""
 TURN_WEIGHT_MAX: Final = 16
-"""A caller begins at most so much before the next one has its turn. A heavier request is large."""
+"""A caller begins at most so much before the next one has its turn."""
+SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
+"""A heavier request is large. One that adds a job, even in a transaction, is small."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
 ITERATIONS: Final = 8
@@ -74,7 +77,7 @@ class _Waiting(NamedTuple):
 
 
 def _is_small(request: _Waiting) -> bool:
-    return request.weight <= TURN_WEIGHT_MAX
+    return request.weight <= SMALL_WEIGHT_MAX
 
 
 class AdmissionControl:
@@ -208,16 +211,16 @@ class AdmissionControl:
 
     def _has_budget_for(self, weight: int) -> bool:
         """A large request must fit into the rest of the budget, unless there is no debt."""
-        if weight > TURN_WEIGHT_MAX and self._debt:
+        if weight > SMALL_WEIGHT_MAX and self._debt:
             return self._used + self._debt + weight <= self._budget.limit
         return self._used < self._budget.limit
 
     def _must_queue(self, caller: object, weight: int) -> bool:
         """While requests wait, a small one may pass only the large ones of other callers."""
-        return self._is_small_waiting or weight > TURN_WEIGHT_MAX or caller in self._waiting
+        return self._is_small_waiting or weight > SMALL_WEIGHT_MAX or caller in self._waiting
 
     def _charge(self, weight: int) -> None:
-        if weight > TURN_WEIGHT_MAX:
+        if weight > SMALL_WEIGHT_MAX:
             self._debt += weight
         else:
             self._used += weight
