@@ -5,8 +5,9 @@ succeed. A partition counts as down while its probe has run for more than a mome
 first call waits for its timeout, and one dead partition leaves the others in use. Reads and writes
 count apart, because a full or stalled disk fails only writes.
 
-An overloaded node admits some probes, but few calls. So a partition that fails again after its
-probe has succeeded is *held down* for a growing time. If several have lately, all are.
+An overloaded node admits some probes, but few calls. So a partition that fails later in an
+outage, although its probe has succeeded, is *held down* for a growing time. If several have
+lately, all are.
 
 All this runs on the client's thread, so it needs no lock.
 """

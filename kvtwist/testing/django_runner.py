@@ -46,19 +46,21 @@ class _Stores:
     def __init__(self, redirect: redirects.Redirect, kv: Client) -> None:
         self._redirect = redirect
         self._kv = kv
-        self._begin_class()
-
-    def _begin_class(self) -> None:
-        self._class_prefix = self._use(_new_prefix())
+        self._class: type | None = None
+        self._class_prefix = redirect.prefix
         self._class_values: dict[int | None, dict[bytes, bytes]] | None = None  # by TTL
 
-    def begin_test(self, test: TestCase) -> None:
+    def enter_class(self, kind: type) -> None:
+        if kind is not self._class:
+            self._class, self._class_values = kind, None
+            self._class_prefix = self._use(_new_prefix())
+
+    def begin_test(self) -> None:
         if self._class_values is None:
             self._class_values = {}
             for item in self._kv.with_prefix(self._class_prefix).scan():
                 seconds = None if item.ttl_seconds is None else max(1, ceil(item.ttl_seconds))
                 self._class_values.setdefault(seconds, {})[item.key] = item.value
-            test.addClassCleanup(self._begin_class)
         own = self._kv.with_prefix(self._use(_new_prefix()))
         for seconds, values in self._class_values.items():
             own.put_many(values, ttl_seconds=seconds)
@@ -87,10 +89,10 @@ class _IsolatingSuite(TestSuite):
             raise RuntimeError("kvtwist's redirection has not reached the process of these tests")
         start, stop, peers = result.startTest, result.stopTest, map(str, redirect.peers)
         with Client(peers, timeout_seconds=START_SECONDS, insecure=True, cluster_id="") as kv:
-            stores = _Stores(redirect, kv)
+            stores = self._stores = _Stores(redirect, kv)
 
             def start_test(test: TestCase) -> None:
-                stores.begin_test(test)
+                stores.begin_test()
                 start(test)
 
             def stop_test(test: TestCase) -> None:
@@ -99,6 +101,11 @@ class _IsolatingSuite(TestSuite):
 
             with patch.multiple(result, startTest=start_test, stopTest=stop_test):
                 return super().run(result, debug)
+
+    def _handleClassSetUp(self, test: TestCase, result: Any) -> None:
+        """No public hook runs between the cleanups of one class and the set-up of the next."""
+        self._stores.enter_class(type(test))
+        super()._handleClassSetUp(test, result)  # type: ignore[misc]
 
 
 class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]

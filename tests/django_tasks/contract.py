@@ -115,6 +115,7 @@ def test_a_task_takes_a_claim_and_one_more_request():
     calls = []
     with override_settings(KVTWIST={"timeout_seconds": 30, "on_call": calls.append}):
         with with_backend():
+            shop.echo.enqueue()  # the first of its module takes more
             result = shop.echo.enqueue()
             thread_log.flush()
             calls.clear()
@@ -128,6 +129,7 @@ def test_a_task_takes_a_claim_and_one_more_request():
 @pytest.mark.parametrize("pool", ["thread", "process"])
 def test_older_workers_and_readers_find_the_first_attempt(pool, start_worker, kvtwist_client):
     """They know only the history's key, and cannot rebuild it from the job's note."""
+    shop.echo.enqueue()
     result = shop.act.enqueue("hang")
     worker = start_worker(f"--pool={pool}")
     pid = worker.wait_for("the task hangs").split()[-1]

@@ -50,7 +50,7 @@ class Runner(KvtwistRunner):
         return unittest.TextTestRunner().run(suite)
 """
 TESTS = """
-import atexit, os, subprocess, sys, time
+import atexit, os, subprocess, sys, time, unittest
 from django.core.cache import cache
 from django.test import Client, SimpleTestCase
 from store import kv
@@ -58,10 +58,25 @@ from store import kv
 kv.put("at import", "")
 atexit.register(kv.put, "at exit", "")
 
+@unittest.skip("later")
+class A(SimpleTestCase):
+    def test(self):
+        pass
+
+class B(SimpleTestCase):
+    @classmethod
+    def setUpClass(cls):
+        kv.put("torn down", "")
+        raise unittest.SkipTest
+
+    def test(self):
+        pass
+
 class First(SimpleTestCase):
     @classmethod
     def setUpClass(cls):
         assert not kv.get("mine") and not kv.get("at import") and not kv.get("torn down")
+        cls.addClassCleanup(kv.put, "torn down", "")
         cls.browser = Client()
         cls.key = cls.browser.session.session_key
         cache.set(cls.__name__, "for the class", 500)
@@ -69,7 +84,6 @@ class First(SimpleTestCase):
     @classmethod
     def tearDownClass(cls):
         assert cache.get(cls.__name__)
-        kv.put("torn down", "")
 
     def test_one(self):
         cached, session = kv.scan()
@@ -123,12 +137,14 @@ class RunnerTests(SynchronousTestCase):
 
     def assert_passes(self, *arguments, **variables):
         program = self.start(*arguments, **variables)
-        self.assert_ends(program, 0, "Ran 4 tests")
+        self.assert_ends(program, 0, "OK (skipped=2)")
         self.assertNotIn("Traceback", program.output)
         return program.output
 
     def test_addresses_from_the_environment(self):
-        self.assertNotIn("kvtwist:", self.assert_passes(KVTWIST_PEERS=self.real.peers))
+        self.assertNotIn(
+            "kvtwist:", self.assert_passes("--debug-sql", KVTWIST_PEERS=self.real.peers)
+        )
 
     def test_in_parallel_with_addresses_from_the_settings(self):
         for method in {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}:

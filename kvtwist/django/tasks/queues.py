@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -62,7 +61,7 @@ class TaskQueue:
         self._name = name
         self._options = options
         self._kv = shared_client()
-        self._imported = {*sys.modules}
+        self._imported: set[str] = set()  # the modules whose tasks have begun here
         self._histories = helper_prefix("queue", options.prefix + name) + b"history:"
         self.jobs = self._kv.queue(
             options.prefix + name,
