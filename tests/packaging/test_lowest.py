@@ -11,6 +11,7 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from kvtwist.cli.data.importing.env_rows import DOTENV_VERSION_MIN
 from tests.packaging.test_install import CHECKOUT, _run, copy_sources
 from tests.processes import test_readme
 
@@ -42,7 +43,8 @@ def pins() -> list[str]:
     )
     requirements = [Requirement(text) for text in texts]
     for each in requirements:
-        each.specifier = SpecifierSet(f"=={lowest(each.specifier)}")
+        version = DOTENV_VERSION_MIN if each.name == "python-dotenv" else lowest(each.specifier)
+        each.specifier = SpecifierSet(f"=={version}")
     return [str(each) for each in requirements]
 
 

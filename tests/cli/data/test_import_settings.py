@@ -80,6 +80,9 @@ class EnvTests(RefusalTestCase):
         for written, right in (
             (" # none", ""),
             ("#fff", "#fff"),
+            ("a \t", "a"),
+            ("a\t# b", "a"),
+            ("'a ' ", "a "),
             (" '# a'", "# a"),
             (r'"C:\\"', "C:\\"),
             (r"'C:\\'", "C:\\"),
@@ -94,6 +97,12 @@ class EnvTests(RefusalTestCase):
     def test_another_package_has_the_name_dotenv(self):
         with mock.patch.dict(sys.modules, {"dotenv.parser": None}):
             self.assert_refused("A=1", "django-dotenv")
+
+    def test_a_parser_that_is_too_old(self):
+        with mock.patch("importlib.metadata.version", return_value="0.11.0"):
+            self.assert_refused("A=1", "0.12 or later, not 0.11.0")
+        with mock.patch("importlib.metadata.version", return_value="0.12.0"):
+            self.assertEqual(values("A=1"), {"A": "1"})
 
     def test_the_environment_is_not_used(self):
         with mock.patch.dict(os.environ, {"A": "secret"}, clear=True):

@@ -1,14 +1,16 @@
 """Reads ``.env`` files with python-dotenv's parser, which knows nothing of the environment.
 
 The application chooses the version of python-dotenv, and the result must not depend on it. Older
-ones differ in two ways, which this module evens out: they take the comment in ``KEY= # comment``
-for the value, and can miss a closing quote that follows an escaped backslash.
+ones differ in three ways, which this module evens out: they take the comment in ``KEY= # comment``
+for the value, keep spaces or a comment after a value without quotes, and can miss a closing quote
+that follows an escaped backslash.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from io import StringIO
 from typing import Final
 
@@ -16,12 +18,15 @@ from kvtwist.cli.data.importing.rows import NO_LINE_BREAK, Notes, Row
 from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 from kvtwist.errors import ConfigurationError
 
+DOTENV_VERSION_MIN: Final = "0.12"
+"""pip does not enforce it, because that would keep some applications from installing kvtwist."""
 ASSIGNMENT: Final = re.compile(r"\s*(export\s+)?[^\W\d][\w.-]* *=(?!=|,[^\n])[^\t]*\Z")
 """How the first line that is no comment begins, if the format is to be detected. A table
 without a header may have ``=`` in a key, as base64 does."""
 _VARIABLE: Final = re.compile(r"\$\{\w")
 _LINE_END: Final = re.compile(r"\r\n?")
 _BEFORE_VALUE: Final = re.compile(r"\s*(?:export\s+)?(?:'[^']+'|[^=\s]+)\s*=([^\S\n]*)(.?)")
+_COMMENT: Final = re.compile(r"\s#.*")
 _MASKS: Final = {"\\": "\udc80", "'": "\udc81", '"': "\udc82"}
 """The parser gets these in the place of escapes. `check_decoded` refuses a file that has them."""
 _ESCAPE: Final = re.compile(r"""\\([\\'"])""")
@@ -73,6 +78,7 @@ def _is_damaged_path(written: str, value: str) -> bool:
 
 def _statements(text: str) -> Iterator[tuple[str | None, str | None, tuple[str, int], bool]]:
     """What ``parse_stream`` of python-dotenv 1.2.4 yields, with any version."""
+    _check_version()
     try:
         from dotenv.parser import parse_stream  # other formats start faster without it
     except ImportError as error:
@@ -86,7 +92,22 @@ def _statements(text: str) -> Iterator[tuple[str | None, str | None, tuple[str, 
         if value and (before := _BEFORE_VALUE.match(original)):
             space, first = before.groups()
             value = "" if space and first == "#" else _unmasked(value, quote=first)
+            value = value if first in ("'", '"') else _COMMENT.sub("", value).rstrip()
         yield key and _unmasked(key), value, (_unmasked(original), line), is_bad
+
+
+def _check_version() -> None:
+    from importlib import metadata  # as slow to import as the parser
+
+    def numbers(version: str) -> list[int]:
+        return [*map(int, re.findall(r"\d+", version))]
+
+    with suppress(metadata.PackageNotFoundError):
+        if numbers(found := metadata.version("python-dotenv")) < numbers(DOTENV_VERSION_MIN):
+            raise ConfigurationError(
+                f".env files need python-dotenv {DOTENV_VERSION_MIN} or later, not {found}: "
+                "upgrade it, or run kvcli from a virtual environment of its own"
+            )
 
 
 def _unmasked(text: str, quote: str = "") -> str:
