@@ -28,11 +28,12 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 
 # An installation of its own: in .venv the sources are what runs, and none of them is compiled.
 COMPILED := .venv-compiled
+BUILDER := build/venv
 
 # What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, the process pool, and Lua.
 UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pid_1|pool/.*)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-replay test-vm vm-parts test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-replay test-vm vm-parts test-slow slow-list check references docs bench wheel portable-wheel test-wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -123,12 +124,23 @@ bench: $(FOR_TESTS) ## run every benchmark
 	done
 
 # From a source distribution, so the checkout gets no build files.
-wheel: $(FOR_ALL) ## build the compiled wheel in dist/; needs a C compiler
-	rm -rf dist/new
-	KVTWIST_COMPILE=1 $(BIN)/python -m build --quiet --outdir dist/new
+wheel: ## build the compiled wheel for PYTHON in dist/; needs a C compiler
+	rm -rf dist/new $(BUILDER)
+	$(PYTHON) -m venv $(BUILDER)
+	$(BUILDER)/bin/pip install --quiet --disable-pip-version-check 'build>=1.2'
+	KVTWIST_COMPILE=1 $(BUILDER)/bin/python -m build --quiet --outdir dist/new
 	rm -f dist/kvtwist-* && mv dist/new/* dist/ && rmdir dist/new
 
-compiled: wheel ## install that wheel in .venv-compiled, as on a machine without a compiler
+portable-wheel: wheel ## the same, but repaired by auditwheel, for other Linux systems and for an index
+	$(BUILDER)/bin/pip install --quiet --disable-pip-version-check auditwheel patchelf
+	PATH="$(CURDIR)/$(BUILDER)/bin:$$PATH" auditwheel repair --wheel-dir dist dist/kvtwist-*.whl
+	rm dist/kvtwist-*-linux_*.whl
+
+test-wheel: $(FOR_TESTS) ## build that for WHEEL_PYTHON, install it elsewhere without a compiler, and run the README
+	@WHEEL_PYTHON=$$($(or $(WHEEL_PYTHON),$(PYTHON)) -c 'import sys; print(sys.executable)') \
+		$(BIN)/python -m unittest tests.packaging.portable_wheel
+
+compiled: wheel ## install the compiled wheel in .venv-compiled, as on a machine without a compiler
 	rm -rf $(COMPILED)
 	$(PYTHON) -m venv $(COMPILED)
 	CC=false $(COMPILED)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: \

@@ -55,6 +55,11 @@ STAGES = {
         after=("test", "isolated", "newest-python"),
     ),
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
+    # It builds in a copy. Its nodes have limits against hangs, so it keeps its priority.
+    "newest-wheel": Stage(
+        "env WHEEL_PYTHON=.venv/wheel-python/bin/python make test-wheel",
+        after=("test", "isolated", "newest-python", "django", "interop"),
+    ),
     # The wheel's build has a copy of the sources in the checkout for a while.
     "check": Stage("nice -n 19 make check", after=("wheel",), is_batch=True),
     "docs": Stage("nice -n 19 make docs", after=("check",), is_batch=True),

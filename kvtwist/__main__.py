@@ -1,4 +1,4 @@
-"""``python -m kvtwist``: the same as ``twistd --nodaemon kvnode``."""
+"""``kvnode`` and ``python -m kvtwist``: the same as ``twistd --nodaemon kvnode``."""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ def _copy(source: Path, target: Path) -> None:
         shutil.copy(source, target)
 
 
-def _run(command: Sequence[str | Path], cwd: Path) -> str:
+def _run(command: Sequence[str | Path], cwd: Path, seconds: float = COMMAND_SECONDS_MAX) -> str:
     """Run *command* without the variables that point to another Python's modules."""
     outside = {
         name: value
@@ -102,7 +102,7 @@ def _run(command: Sequence[str | Path], cwd: Path) -> str:
         stderr=subprocess.STDOUT,
         text=True,
         check=False,
-        timeout=COMMAND_SECONDS_MAX,
+        timeout=seconds,
     )
     if done.returncode:
         line = " ".join(map(str, command))
@@ -159,6 +159,14 @@ class WheelContentTests(SynchronousTestCase):
         self.assertLessEqual({"kvtwist/py.typed", "kvtwist/web/page/page.html"}, expected)
         self.assertEqual({name for name in self.names() if name.startswith("kvtwist/")}, expected)
 
+    def test_the_description_has_no_link_into_the_checkout(self) -> None:
+        (name,) = (name for name in self.names() if name.endswith(".dist-info/METADATA"))
+        with zipfile.ZipFile(environment().wheel) as wheel:
+            metadata = wheel.read(name).decode()
+        self.assertIn("Description-Content-Type: text/markdown", metadata)
+        self.assertIn("Continue with the tutorial, or go to the manual.", metadata)
+        self.assertEqual(re.findall(r"\]\((?!https://).*|\n!.*", metadata), [])
+
     def test_nothing_else(self) -> None:
         """The wheel has no other packages, such as ``tests``."""
         tops = {name.split("/")[0] for name in self.names()}
@@ -168,17 +176,18 @@ class WheelContentTests(SynchronousTestCase):
 
 class SourceDistributionTests(SynchronousTestCase):
     def test_it_has_the_manual_and_the_files_for_operators(self) -> None:
+        """It has no tests, because they need the history of the repository."""
         folders = ("contrib", "docs", "examples")
         copy = copy_sources(Path(self.mktemp()).absolute())
-        for name in ("MANIFEST.in", *folders):
+        for name in ("MANIFEST.in", "tests", *folders):
             _copy(CHECKOUT / name, copy / name)
         files = (path for name in folders for path in (copy / name).rglob("*") if path.is_file())
         wanted = {str(path.relative_to(copy)) for path in files}
         _run([sys.executable, "-m", "build", "--sdist", copy], copy.parent)
         with tarfile.open(*copy.glob("dist/*.tar.gz")) as archive:
-            self.assertEqual(
-                wanted - {name.partition("/")[2] for name in archive.getnames()}, set()
-            )
+            names = {name.partition("/")[2] for name in archive.getnames()}
+        self.assertEqual(wanted - names, set())
+        self.assertNotIn("tests", names)
 
 
 class InstallTests(SynchronousTestCase):
@@ -200,6 +209,7 @@ class InstallTests(SynchronousTestCase):
         self.assertIn("kvnode", run("twistd", "--help"))
         self.assertIn("--peers", run("twistd", "kvnode", "--help"))
         self.assertIn("--peers", run("python", "-m", "kvtwist", "--help"))
+        self.assertIn("--peers", run("kvnode", "--help"))
         self.assertIn("Usage: kvcli", run("kvcli", "--help"))
 
     def assert_twisted_whole_without_it(self) -> None:
@@ -222,6 +232,23 @@ class InstallTests(SynchronousTestCase):
         self.installed("--no-deps", environment().wheel)
         self.assert_usable(self.site_packages())
         self.assert_twisted_whole_without_it()
+
+    def test_git_url(self) -> None:
+        copy = copy_sources(Path(self.mktemp()).absolute())
+        git = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org")
+        for command in (("init",), ("add", "."), ("commit", "--message=test")):
+            _run([*git, *command], copy)
+        self.installed("--no-deps", f"kvtwist @ git+{copy.as_uri()}")
+        self.assert_usable(self.site_packages())
+
+    def test_an_application_keeps_its_old_python_dotenv(self) -> None:
+        self.addCleanup(environment().install, "--upgrade", "python-dotenv")
+        self.installed("--no-compile", environment().wheel, "python-dotenv==0.10.5")
+        (file := environment().elsewhere / "old.env").write_text("A=1\n")
+        self.addCleanup(file.unlink)
+        command = "kvcli", "--peers=:1", "import", "--dry-run", file
+        error = self.assertRaises(AssertionError, environment().run, *command)
+        self.assertRegex(str(error), r"with 2:\n.*need python-dotenv 0.12 or later.*\n\Z")
 
     def test_editable(self) -> None:
         """T3: with an editable install, ``twistd kvnode`` also works outside of the checkout. This
