@@ -41,7 +41,7 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.connection.link import Link
 
 QUIET_ROUNDS_MAX: Final = 3
-"""After so many rounds without a `Gossip` from a member that answers, a node asks it for the map."""
+"""After so many rounds without a `Gossip` from a member that answers, a node asks for its map."""
 ANSWER_TIMEOUT_SECONDS: Final = 5.0
 MATCHES_MAX: Final = 1 << 14
 """Enough for a node that leads 4,096 groups of three."""
