@@ -122,7 +122,8 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
     test_suite = _IsolatingSuite
 
     def run_tests(self, *arguments: Any, **keywords: Any) -> Any:
-        if sys.platform == "win32":
+        is_windows = sys.platform == "win32"  # by a name, or mypy finds the rest unreachable there
+        if is_windows:
             raise CommandError("KvtwistRunner needs Linux or macOS, because it starts nodes")
         option, seconds = "the runner's attribute kvtwist_start_seconds", self.kvtwist_start_seconds
         if not (isinstance(seconds, int | float) and seconds > 0):

@@ -51,7 +51,7 @@ MEASURE_EVERY: Final = 16
 TURN_WEIGHT_MAX: Final = 16
 """A caller begins at most so much before the next one has its turn."""
 SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
-"""A heavier request is large. One that adds a job, even in a transaction, is small."""
+"""A heavier request is large. One that adds a job and a few keys is small."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
 ITERATIONS: Final = 8
