@@ -80,8 +80,7 @@ class EnvTests(RefusalTestCase):
         for written, right in (
             (" # none", ""),
             ("#fff", "#fff"),
-            ("a \t", "a"),
-            ("a\t# b", "a"),
+            ("a  ", "a"),
             ("'a ' ", "a "),
             (" '# a'", "# a"),
             (r'"C:\\"', "C:\\"),
@@ -92,6 +91,7 @@ class EnvTests(RefusalTestCase):
         ):
             text = f"A={written}\nB='b'\nC=\"c\""
             self.assertEqual(values(text), {"A": right, "B": "b", "C": "c"})
+        self.assertEqual(values("A=a\t# b\nB=b\t", "env"), {"A": "a", "B": "b"})
         self.assert_refused(r"A='C:\'", "quote is not closed")
 
     def test_another_package_has_the_name_dotenv(self):
