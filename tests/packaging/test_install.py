@@ -238,7 +238,7 @@ class InstallTests(SynchronousTestCase):
         git = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org")
         for command in (("init",), ("add", "."), ("commit", "--message=test")):
             _run([*git, *command], copy)
-        self.installed("--no-deps", f"kvtwist @ git+{copy.as_uri()}")
+        self.installed("--no-deps", f"kvtwist @ git+file://localhost{copy}")
         self.assert_usable(self.site_packages())
 
     def test_an_application_keeps_its_old_python_dotenv(self) -> None:

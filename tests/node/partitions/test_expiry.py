@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.state.answers import Advanced, Expired
-from kvtwist.core.state.commands import Advance, Command, Expire
+from kvtwist.core.state.commands import NO_SESSION, Advance, Command, Expire, Write
+from kvtwist.core.state.machine import StateMachine
+from kvtwist.core.state.operations import Put
+from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.errors import DiskFull, KvtwistError, NotLeader, OutcomeUnknown
 from kvtwist.kv.sending import runner
 from kvtwist.node.partitions.callbacks import WriteCallback
@@ -101,7 +102,9 @@ class ExpiryTests(SynchronousTestCase):
         """If one entry was not enough, each tick removes 1,024 small keys, or fewer large ones."""
         self.tick()
         for mean_bytes, entries in ((200, 16), (200, 16), (16 << 10, 4), (1 << 20, 1)):
-            self.group.machine = SimpleNamespace(key_count=5000, data_bytes=5000 * mean_bytes)
+            self.group.machine = StateMachine(PartitionState(1))
+            put = Put(b"k", bytes(mean_bytes - 1))
+            self.group.machine.apply_command(1, Write(0, 1, NO_SESSION, 0, 0, (put,)))
             self.assertEqual(self.next_round(is_more=True), entries)
         self.assertEqual(self.next_round(is_more=False), 0)
 
