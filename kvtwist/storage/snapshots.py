@@ -83,7 +83,7 @@ def backup_of(state: StateView) -> StateView:
 
     The sessions can have their answers. A restore leaves out all sessions anyway.
     """
-    answers = (each for session in state.sessions for each in session.answers.values())
+    answers = [each for session in state.sessions for each in session.answers.values()]
     if state.transactions or any(
         isinstance(each, Written) and len(each.results) > RESULTS_MAX for each in answers
     ):
@@ -355,7 +355,7 @@ def remove_orphans(view: EngineView) -> Batch:
 
 def _current(view: EngineView) -> set[tuple[int, int]]:
     groups = [group_of(key) for key, _ in view.scan(*groups_range(STATE))]
-    headers = ((group, load_header(group, view)) for group in groups)
+    headers = [(group, load_header(group, view)) for group in groups]
     return {(group, header.data_version) for group, header in headers if header is not None}
 
 
