@@ -54,6 +54,8 @@ SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
 """A heavier request is large. One that adds a job and a few keys is small."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
+READ_ITERATIONS: Final = 5
+"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
 ITERATIONS: Final = 8
 TRANSACTION_ITERATIONS: Final = 24
 """A request should have time for so many iterations, which is twice what it usually needs."""
@@ -173,7 +175,8 @@ class AdmissionControl:
         timeout_ms = arguments["timeout_ms"] or commands.REQUEST_TIMEOUT_MS
         seconds = min(timeout_ms, commands.REQUEST_TIMEOUT_MS_MAX) / 1000
         now, wait_seconds = self._seconds(), WAIT_PART * seconds
-        if "consistency" in arguments:  # a read is not replicated
+        if "consistency" in arguments:  # a read needs no commit, and has no outcome to lose
+            wait_seconds = max(wait_seconds, seconds - READ_ITERATIONS * ITERATION_SECONDS)
             size = 0
         iteration_seconds = max(self._last_seconds, now - self._began)
         ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))

@@ -292,12 +292,11 @@ class AdmissionTests(SynchronousTestCase):
         self.offer("b", name=b"GetMany", keys=[b"k"], is_continued=True)
         self.assertEqual(self.begun, ["b0"])
 
-    def test_a_read_waits_as_long_as_a_write(self):
+    def test_a_read_may_wait_longer_than_a_write(self):
         self.overload()
         self.offer("a", timeout_ms=3000)
         self.offer("b", name=b"Get", timeout_ms=3000, consistency=None)
-        self.offer("c", name=b"Get", timeout_ms=6000, consistency=None)
-        self.assertEqual((self.iterate(1.5), self.refused), (["c0"], ["a0", "b0"]))
+        self.assertEqual((self.iterate(1.5), self.refused), (["b0"], ["a0"]))
 
     def test_large_values_of_many_callers_begin_as_fast_as_they_are_replicated(self):
         for caller in range(50):
