@@ -8,7 +8,7 @@ import sys
 def main() -> None:
     from twisted.scripts.twistd import run
 
-    sys.argv[:] = ["twistd", "--nodaemon", "kvnode", *sys.argv[1:]]
+    sys.argv[1:1] = ["--nodaemon", "kvnode"]
     run()
 
 

@@ -100,13 +100,31 @@ class ProgramOptions(usage.Options):
             super().parseOptions(options)
         except (usage.UsageError, ConfigurationError) as error:
             message = str(error).removeprefix("Parameter type enforcement failed: ")
-            if found := _OF_TWISTD.match(message):
+            command = self.program if self._is_script else f"twistd {self.program}"
+            if (found := _OF_TWISTD.match(message)) and not self._is_script:
                 message = f"{found[1]} is an option of twistd: put it before {self.program}"
-            exit_with(self.program, f"{message} (see twistd {self.program} --help)", EXIT_USAGE)
+            exit_with(self.program, f"{message} (see {command} --help)", EXIT_USAGE)
+
+    @property
+    def _is_script(self) -> bool:
+        """Whether the program was started by its own script. Under pipx, there is no ``twistd``."""
+        return os.path.basename(sys.argv[0]) == self.program
+
+    def getSynopsis(self) -> str:
+        return f"Usage: {self.program} [options]" if self._is_script else super().getSynopsis()
 
     def getUsage(self, width: int | None = None) -> str:
         options = re.sub(r"\s+\[default:\s+\]", "", super().getUsage(width))
-        return f"{options}{self.explanation}"
+        text = f"{options}{self.explanation}"
+        return text.replace(f"twistd -n {self.program}", self.program) if self._is_script else text
+
+    def opt_help(self) -> None:
+        """Display this help and exit."""
+        try:
+            print(self, flush=True)
+        except BrokenPipeError:  # as under ``head``. Python would report it again when it exits.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise SystemExit(0)
 
     def opt_version(self) -> None:
         """Display kvtwist's version and exit."""

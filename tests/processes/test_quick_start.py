@@ -358,6 +358,24 @@ class QuickStartTests(SynchronousTestCase):
             self.assertIn(said, program.output)
             self.assertEqual(program.output.count("\n"), 1)
 
+    def test_the_script_does_not_mention_twistd(self) -> None:
+        """pipx and uv install only the script."""
+        script = os.path.join(os.path.dirname(sys.executable), "kvnode")
+        for option, said in (("--help", "kvnode --id=node-1"), ("-n", "(see kvnode --help)")):
+            program = self.processes.run((script, option), option)
+            program.wait()
+            self.assertIn(said, program.output)
+            self.assertNotRegex(program.output, r"twistd( \[options\]| -n)? kvnode|put it before")
+
+    def test_help_into_a_closed_pipe(self) -> None:
+        """As under ``head``."""
+        reader, writer = os.pipe()
+        os.close(reader)
+        self.addCleanup(os.close, writer)
+        command = (*TWISTD, "kvnode", "--help")
+        ended = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
+        self.assertEqual((ended.returncode, ended.stderr), (0, b""))
+
     def test_python_dash_m(self) -> None:
         """``python -m kvtwist`` starts a node too."""
         port = self.processes.ports[0]
