@@ -45,7 +45,11 @@ class BlockingTests(NodeCase):
 
         def handle(job):
             threads.append(current_thread())
-            over.wait() if len(threads) == 1 else over.set()
+            if len(threads) == 1:
+                over.wait()
+            else:
+                over.set()
+                threads[0].join()  # or it might wake up only during the last jobs
 
         self.kv.batch(*(jobs.enqueue("") for _ in range(12)))
         with self.assertLogs("kvtwist"):
