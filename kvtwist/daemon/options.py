@@ -121,7 +121,8 @@ class ProgramOptions(usage.Options):
     def opt_help(self) -> None:
         """Display this help and exit."""
         try:
-            print(self, flush=True)
+            sys.stdout.write(f"{self}\n")
+            sys.stdout.flush()
         except BrokenPipeError:  # as under ``head``. Python would report it again when it exits.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         raise SystemExit(0)
