@@ -91,7 +91,9 @@ class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
         return float(loaded.get_expiry_age())
 
     def _get_new_session_key(self) -> str:
-        """Django would read whether the key exists, but `create` has that as its condition."""
+        """`create` has the default `exists` as its condition, so only a subclass is asked."""
+        if type(self).exists is not SessionStore.exists:
+            return str(super()._get_new_session_key())
         return SessionFallbacks._get_new_session_key(self)
 
     def _validate_session_key(self, key: Any) -> bool:
