@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 
 
 def main() -> None:
-    from twisted.scripts.twistd import run
-
     sys.argv[1:1] = ["--nodaemon", "kvnode"]
-    run()
+    try:
+        from twisted.scripts.twistd import run
+
+        run()
+    except KeyboardInterrupt:  # before the reactor handles signals
+        sys.exit(128 + signal.SIGINT)
 
 
 if __name__ == "__main__":

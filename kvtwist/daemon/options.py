@@ -101,8 +101,12 @@ class ProgramOptions(usage.Options):
         except (usage.UsageError, ConfigurationError) as error:
             message = str(error).removeprefix("Parameter type enforcement failed: ")
             command = self.program if self._is_script else f"twistd {self.program}"
-            if (found := _OF_TWISTD.match(message)) and not self._is_script:
-                message = f"{found[1]} is an option of twistd: put it before {self.program}"
+            if found := _OF_TWISTD.match(message):
+                message = f"{found[1]} is an option of twistd: " + (
+                    "this script always runs in the foreground, and logs to standard output"
+                    if self._is_script
+                    else f"put it before {self.program}"
+                )
             exit_with(self.program, f"{message} (see {command} --help)", EXIT_USAGE)
 
     @property

@@ -361,11 +361,22 @@ class QuickStartTests(SynchronousTestCase):
     def test_the_script_does_not_mention_twistd(self) -> None:
         """pipx and uv install only the script."""
         script = os.path.join(os.path.dirname(sys.executable), "kvnode")
-        for option, said in (("--help", "kvnode --id=node-1"), ("-n", "(see kvnode --help)")):
+        for option, said in (("--help", "kvnode --id=node-1"), ("-n", "output (see kvnode -")):
             program = self.processes.run((script, option), option)
             program.wait()
             self.assertIn(said, program.output)
             self.assertNotRegex(program.output, r"twistd( \[options\]| -n)? kvnode|put it before")
+
+    def test_ctrl_c_while_the_script_imports(self) -> None:
+        code = (
+            "import signal, sys; from kvtwist.__main__ import main;"
+            "signal.signal(signal.SIGINT, signal.default_int_handler);"
+            "sys.addaudithook(lambda event, arguments: event == 'import'"
+            " and arguments[0] == 'kvtwist.service' and signal.raise_signal(signal.SIGINT));"
+            "main()"
+        )
+        program = self.processes.run((sys.executable, "-c", code, "--version"), "interrupted")
+        self.assertEqual((program.wait(), program.output), (130, ""))
 
     def test_help_into_a_closed_pipe(self) -> None:
         """As under ``head``."""
