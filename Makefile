@@ -1,6 +1,7 @@
 # One target for each thing a person does here. `make` alone lists them.
 
-PYTHON ?= python3
+# Once kvtwist is installed in .venv, wheels are for that Python.
+PYTHON ?= $(or $(if $(wildcard $(INSTALLED)),$(realpath $(BIN)/python)),python3)
 
 VENV := .venv
 BIN := $(VENV)/bin
