@@ -13,10 +13,10 @@ def block(page, text):
     return found
 
 
-def blocks_by_section():
+def blocks_by_section(docs=DOCS):
     """The blocks of systemd.md that are marked ``sh``. They run on the operator's machine."""
     return {
         section.partition("\n")[0]: blocks
-        for section in (DOCS / "operations/systemd.md").read_text().split("\n## ")
+        for section in (docs / "operations/systemd.md").read_text().split("\n## ")
         if (blocks := re.findall(r"```sh\n(.*?)```", section, re.S))
     }

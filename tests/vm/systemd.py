@@ -3,8 +3,12 @@
 import json
 import re
 import shlex
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from tests.manual import block, blocks_by_section
+from tests.manual import DOCS, block, blocks_by_section
+from tests.releases import RELEASES, export
+from tests.vm.images import LAST_RELEASE
 from tests.vm.part import Part
 
 HOSTS = ("kv1", "kv2", "kv3")
@@ -19,8 +23,8 @@ class Systemd(Part):
     def on(self, host, script, **options):
         return self.sh(f"ssh {host} {shlex.quote(f'set -eo pipefail; {script}')}", **options)
 
-    def follow(self, section):
-        for script in blocks_by_section()[section]:
+    def follow(self, section, docs=DOCS):
+        for script in blocks_by_section(docs)[section]:
             self.sh(script)
             self.machine.prelude += "".join(re.findall(r"\nexport .*", f"\n{script}"))
 
@@ -42,9 +46,13 @@ class Systemd(Part):
             self.machine.wait_until(f"curl -fs http://{host}:8101/health/ready?caught-up")
 
     def step_bootstrap_the_last_release(self):
+        """Its own guide installs it, because today's may have options that it refuses."""
         self.sh("start-hosts")
-        for section in ("Certificates", "Install", "Start"):
-            self.follow(section)
+        self.follow("Certificates")
+        with TemporaryDirectory() as released:
+            export(RELEASES[LAST_RELEASE], Path(released))
+            self.follow("Install", Path(released, "docs"))
+        self.follow("Start")
         self.wait_for_probes()
         log = self.on("kv1", "journalctl -u kvtwist -o cat")
         self.assertIn("kv1 listens on", log)
@@ -161,7 +169,8 @@ class Systemd(Part):
         self.assert_writes(log, WRITER)
 
     def step_restore_with_a_new_host(self):
-        self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist")
+        self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist /etc/kvtwist")
+        self.follow("Install")
         self.follow("Restore")
         self.follow("Start")
         self.wait_for_probes()
