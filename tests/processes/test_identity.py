@@ -70,6 +70,7 @@ class IdentityTests(SynchronousTestCase):
             for node in clone.nodes.values():
                 node.kill()
         self.kvcli("put", "work", "done")  # without a write, the members could be the old copies
+        self.kvcli("put", "work", "known")  # tells a follower of that commit, before a leader dies
         processes.nodes[3].kill()
         address = clone.peers.split(",")[2]
         copy = clone.run(node_command("node-3", address, f"--peers={processes.peers}"), "copy")
