@@ -2,12 +2,7 @@
 
 import re
 
-RENAMES = (
-    # A piece now has eight times as many chunks.
-    (r'"_CHUNK_BYTES", 64', '"_CHUNK_BYTES", 8'),
-    # Also on its own release, the test fails if the abandoned thread wakes up during the last jobs.
-    (r"== 1 else over\.set\(\)$", "== 1 else (over.set(), threads[0].join())"),
-)
+RENAMES = ()
 """Pairs of a regular expression and its replacement."""
 
 
