@@ -77,6 +77,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_8_0(self):
         self.check_with_recipes("0.8.0")
 
+    def test_0_9_0(self):
+        self.check_with_recipes("0.9.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -186,5 +189,9 @@ class GatewayData070Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.7.0")
 
 
-class GatewayData080Tests(GatewayData020Tests):
+class GatewayData080Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.8.0")
+
+
+class GatewayData090Tests(GatewayData020Tests):
+    stored = Stored("0.9.0")

@@ -206,8 +206,8 @@ class From040Tests(From020Tests):
     cluster_version = 5
 
 
-class From080Tests(From040Tests):
-    release = "0.8.0"
+class From090Tests(From040Tests):
+    release = "0.9.0"
 
 
 class From010Tests(UpgradeCase):

@@ -546,3 +546,31 @@ class Gateways080Tests(Gateways040Tests):
 
 class Accused080Tests(Accused060Tests):
     stored = Stored("0.8.0")
+
+
+class Directories090Tests(Directories040Tests):
+    stored = Stored("0.9.0")
+
+
+class SharedLog090Tests(SharedLog040Tests):
+    stored = Stored("0.9.0")
+
+
+class Sealed090Tests(Sealed040Tests):
+    stored = Stored("0.9.0")
+
+
+class HalfSwitched090Tests(HalfSwitched040Tests):
+    stored = Stored("0.9.0")
+
+
+class Backup090Tests(Backup040Tests):
+    stored = Stored("0.9.0")
+
+
+class Gateways090Tests(Gateways040Tests):
+    stored = Stored("0.9.0")
+
+
+class Accused090Tests(Accused060Tests):
+    stored = Stored("0.9.0")
