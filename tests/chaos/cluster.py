@@ -10,7 +10,7 @@ import shutil
 import signal
 from pathlib import Path
 
-from kvtwist.testing.processes import KVCLI, Processes, Program, node_command
+from kvtwist.testing.processes import KVCLI, TWISTD, Processes, Program, node_command
 from tests.chaos.network import Network
 
 _OWN_PORT = 8000
@@ -34,6 +34,8 @@ class Cluster:
     :param options: for every node.
     :param has_spare: whether the last node is no founder. It can join later.
     :param engine: the URL of an external engine, if the nodes are gateways.
+    :param twistd: the command that runs the nodes.
+    :param kvcli: the command of ``kvcli``.
     :ivar peers: the addresses of the nodes.
     :ivar directory: has their data, and the output of each process.
     :ivar away: the nodes that must not run now.
@@ -49,12 +51,16 @@ class Cluster:
         options: tuple[str, ...],
         has_spare: bool = False,
         engine: str = "",
+        twistd: tuple[str, ...] = TWISTD,
+        kvcli: tuple[str, ...] = KVCLI,
     ) -> None:
         self.numbers = range(1, nodes + 1)
         self._processes = Processes(nodes)
         self.directory = self._processes.directory
         self._network = network
         self._options = options
+        self._twistd, self._kvcli = twistd, kvcli
+        self._has_certificates = False
         self.peers = [
             f"{network.address(number)}:{_OWN_PORT}"
             if network
@@ -73,6 +79,17 @@ class Cluster:
         self._running: set[int] = set()
         self._frozen: set[int] = set()
         self.ended_unasked: list[str] = []
+
+    def certify(self) -> Path:
+        """Make certificates for the nodes, before they start. Return that of the admin."""
+        for arguments in (("init",), ("node", *(f"node-{number}" for number in self.numbers))):
+            program = self._processes.run((*self._kvcli, "cert", *arguments), "cert")
+            assert program.wait() == 0, program.output
+        self._has_certificates = True
+        return self.directory / "admin.pem"
+
+    def _security(self, holder: str) -> str:
+        return f"--cert={holder}.pem" if self._has_certificates else "--insecure"
 
     def found(self) -> None:
         """Start all nodes, and wait until they are a cluster."""
@@ -104,8 +121,9 @@ class Cluster:
         """Start a node that is not running."""
         assert number not in self._running
         lives = self._lives[number]
-        options = ("--insecure", *self._options, *self._origins[number])
+        options = (self._security(f"node-{number}"), *self._options, *self._origins[number])
         command = node_command(f"node-{number}", self.peers[number - 1], *options)
+        command = (*self._twistd, *command[len(TWISTD) :])
         prefix = self._network.prefix(number) if self._network else ()
         life = f"node-{number}.life-{len(lives) + 1}"
         lives.append(self._processes.run((*prefix, *command), life))
@@ -114,8 +132,8 @@ class Cluster:
 
     def kvcli(self, name: str, *arguments: str) -> Program:
         """Start ``kvcli``, with its output in the file ``NAME.out``."""
-        command = (*KVCLI, "--insecure", f"--peers={','.join(self.peers)}", *arguments)
-        return self._processes.run(command, name)
+        options = (self._security("admin"), f"--peers={','.join(self.peers)}")
+        return self._processes.run((*self._kvcli, *options, *arguments), name)
 
     def kill(self, number: int) -> None:
         """Send SIGKILL, which also works for a frozen node."""
