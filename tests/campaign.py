@@ -35,6 +35,7 @@ def parts(seed: int, size: float) -> dict[str, tuple[str, ...]]:
     sample = f"--seed={seed}", f"--count={math.ceil(COPIES * size)}"
     commands["copies"] = (*python, "tests.simulation.copies", *sample)
     commands["crowd"] = (*python, "tests.simulation.crowd", f"--seed={seed}", "--draw")
+    commands["sick"] = (*python, "tests.simulation.sick", f"--seed={seed}")
     commands["tests"] = ("env", *variables, *python, "tests.run", "quick,slow", "--random")
     # CI hunts all mutants of the other simulators, with the same seeds.
     commands["mutants"] = (*python, "tests.simulation.hunt", "raft")

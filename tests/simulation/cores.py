@@ -23,12 +23,13 @@ class Core:
 
     :ivar busy_seconds: the sum of all costs.
     :ivar longest_seconds: of any iteration.
+    :ivar is_shared: whether it is slow because the process gets only a part of it.
     """
 
     def __init__(self, host, slowness):
         self.busy_seconds = self.longest_seconds = 0.0
         self._host, self._clock = host, host.network.clock
-        self.slowness = slowness
+        self.slowness, self.is_shared = slowness, True
         self._due, self._ready = [], {}
         self._steps = None
         self._calls = self._socket_operations = 0
@@ -91,7 +92,7 @@ class Core:
         if call is None:
             self._steps = None
             return
-        self._host.cpu_share = 1 / max(1, self.slowness)
+        self._host.cpu_share = 1 / max(1, self.slowness) if self.is_shared else 1.0
         tracer = sys.gettrace()
         sys.settrace(self._count if self.slowness else tracer)
         try:

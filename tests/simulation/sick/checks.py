@@ -1,0 +1,55 @@
+"""What must hold in each kind of cell."""
+
+import re
+
+from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, LINK, ROWS, SICK
+
+GRACE_SECONDS = {SICK: 5.0, LINK: 10.0, COMPARED: 5.0}
+"""Calls that begin so soon after the onset may fail."""
+MOVES_MAX = {HEALTHY: 0, EQUAL: 2}
+"""Of each group."""
+RETURN_SECONDS = 30.0
+"""With equal disks or links, status may name the first leader until the leadership returns."""
+NOISE_PART = 0.05
+"""Of all calls. Two releases make different runs of one seed, so their failures differ a little."""
+
+_BLAME = re.compile(r"slow disk|starved|slow link|the (link|disk|syncs) of node|a read of node")
+
+
+def late_failures(plan, result):
+    grace_seconds = GRACE_SECONDS.get(ROWS[plan.row].kind, 0)
+    return sum(each >= grace_seconds for each in result.failures)
+
+
+def failed_checks(plan, result, released=None):
+    """Return the names of the rules that *result* breaks.
+
+    :param released: for a row that is `COMPARED`, the result of the last release.
+    """
+    row, checks = ROWS[plan.row], {}
+    if row.kind in (SICK, LINK):
+        first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
+        checks["calls succeed"] = not late_failures(plan, result)
+        checks["locks are kept"] = all(each < first_seconds for each in result.lost_locks)
+        checks["status names the cause"] = _names_cause(plan, result)
+    elif row.kind == COMPARED:
+        allowed = late_failures(plan, released) + NOISE_PART * result.calls
+        checks["no more calls fail than before"] = late_failures(plan, result) <= allowed
+    else:
+        most = max(map(len, result.moves.values()), default=0)
+        checks["leaders stay"] = most <= MOVES_MAX[row.kind]
+        first_seconds = RETURN_SECONDS if row.kind == EQUAL else 0
+        texts = (text for seconds, _, text in result.statuses if seconds >= first_seconds)
+        checks["nobody is blamed"] = not any(map(_BLAME.search, texts))
+    return [name for name, holds in checks.items() if not holds]
+
+
+def _names_cause(plan, result):
+    """A follower's link holds up nobody, so it is not judged."""
+    row = ROWS[plan.row]
+    if not row.cause or result.severity < row.severe:
+        return True
+    if row.kind == LINK and plan.place == "follower":
+        return True
+    cause = re.compile(row.cause.replace("NODE", result.sick))
+    return any(cause.search(text) for _, _, text in result.statuses)

@@ -1,0 +1,110 @@
+"""Runs the matrix of sick nodes: each row at the leader and at a follower, in both layouts.
+
+    python -m tests.simulation.sick [--seed N] [--release 0.9.0] [ROW[/PLACE[/LAYOUT]] ...]
+
+The seed draws the severity and the onset of each cell. The exit code is 1 if a check fails.
+"""
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+from functools import partial
+from itertools import groupby
+from random import Random
+
+from tests import releases
+from tests.simulation.campaign import be_silent, in_parallel
+from tests.simulation.sick.cell import Cell, Plan, Result
+from tests.simulation.sick.checks import failed_checks, late_failures
+from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, ROWS
+
+COMPARED_RELEASE = "0.9.0"
+EQUAL_SECONDS = 1800.0
+_IN_RELEASE = """import json, sys
+sys.path.append(sys.argv[1])
+from tests.simulation.campaign import be_silent
+from tests.simulation.sick.cell import Cell, Plan
+be_silent()
+print(json.dumps(Cell(Plan(*json.loads(sys.argv[2]))).run()))"""
+
+
+def plans(seed, seconds=0.0, severity=None):
+    """A long run takes minutes, so only one cell of equal disks or links gets its full time."""
+    found = [
+        Plan(name, place, groups, seed, seconds, severity)
+        for name, row in ROWS.items()
+        for place in (("leader",) if row.kind in (HEALTHY, EQUAL) else ("leader", "follower"))
+        for groups in ("one", "each")
+    ]
+    long = Random(seed).choice([each for each in found if ROWS[each.row].kind == EQUAL])
+    found.remove(long)
+    return [long._replace(seconds=seconds or EQUAL_SECONDS), *found]
+
+
+def run_in(python, plan):
+    """:param python: the command of a release; ``None`` for today's package."""
+    if python is None:
+        return Cell(plan).run()
+    command = (*python, "-c", _IN_RELEASE, str(releases.REPOSITORY), json.dumps(plan))
+    return Result(*json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout))
+
+
+def run(python, compared_python, plan):
+    is_compared = ROWS[plan.row].kind == COMPARED
+    return run_in(python, plan), run_in(compared_python, plan) if is_compared else None
+
+
+def python_of(release):
+    return release and releases.command(releases.RELEASES[release], "python")
+
+
+def report(plan, result, released, is_verbose):
+    failed, late = failed_checks(plan, result, released), late_failures(plan, result)
+    moves = sorted(round(each, 1) for times in result.moves.values() for each in times)
+    notes = [f"{COMPARED_RELEASE}: {late_failures(plan, released)}"] if released else []
+    notes += [f"FAILED: {', '.join(failed)}"] if failed else []
+    print(
+        f"{plan!s:42}{result.severity:8.2f}{result.calls:7}{len(result.failures) - late:7}"
+        f"{late:7}{len(result.lost_locks):7}{len(moves):7}  {'; '.join(notes)}",
+        flush=True,
+    )
+    if is_verbose:
+        print(f"  {result.sick} is sick; moves at {moves}")
+        print(f"  failed calls at {sorted({int(each) for each in result.failures})}")
+        print(f"  lost locks at {[round(each, 1) for each in result.lost_locks]}")
+        for text, same in groupby(sorted(result.statuses), lambda each: each[2]):
+            print(f"  {next(same)[0]:6.1f} {text}")
+    return bool(failed)
+
+
+def main(arguments):
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.sick", description=__doc__)
+    parser.add_argument("cells", nargs="*", help=f"the rows are: {' '.join(ROWS)}")
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--severity", type=float, help="from 0 to 1, instead of a drawn one")
+    parser.add_argument("--seconds", type=float, default=0.0, help="of each sickness")
+    parser.add_argument("--release", choices=[COMPARED_RELEASE], help="instead of today's package")
+    parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
+    parser.add_argument("--verbose", action="store_true", help="print times and each status")
+    asked = parser.parse_args(arguments)
+    if not (0 <= (asked.severity or 0) <= 1 and 0 <= asked.seconds <= 1e6 and asked.jobs > 0):
+        parser.error("the severity must be from 0 to 1, and seconds and jobs must be positive")
+    chosen = everything = plans(asked.seed, asked.seconds, asked.severity)
+    if asked.cells:
+        chosen = []
+        for name in asked.cells:
+            found = [each for each in everything if f"{each}/".startswith(f"{name}/")]
+            chosen += found or parser.error(f"there is no cell {name}: see --help")
+    be_silent()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
+    print(f"{'cell':42}severity  calls  early   late  locks  moves")
+    runner = partial(run, python_of(asked.release), python_of(COMPARED_RELEASE))
+    with in_parallel(runner, chosen, min(asked.jobs, len(chosen))) as results:
+        failures = sum(
+            report(plan, *found, asked.verbose) for plan, found in zip(chosen, results, strict=True)
+        )
+    print(f"{failures} of {len(chosen)} cells FAILED" if failures else "passed")
+    return int(bool(failures))

@@ -1,0 +1,94 @@
+"""A few cells of the matrix. ``make campaign`` runs all, with new seeds."""
+
+from contextlib import redirect_stderr
+from io import StringIO
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.simulation.sick import matrix
+from tests.simulation.sick.cell import Cell, Plan, Result
+from tests.simulation.sick.checks import failed_checks
+
+
+class CellTests(SynchronousTestCase):
+    def passed(self, row, groups="one", seconds=0.0, severity=0.8):
+        """Return the result of a cell whose checks hold."""
+        plan = Plan(row, "leader", groups, 0, seconds, severity)
+        result = Cell(plan).run()
+        self.assertEqual(failed_checks(plan, result, result), [], result)
+        return result
+
+    def texts(self, *arguments, **options):
+        return [text for _, _, text in self.passed(*arguments, **options).statuses]
+
+    def test_reads_that_hang(self):
+        self.passed("hung-reads", seconds=6)
+
+    def test_a_narrow_link(self):
+        self.passed("narrow-link", seconds=16, severity=0.6)
+
+    def test_a_long_delay(self):
+        self.passed("long-delay", "each", seconds=16)
+
+    def test_a_lossy_link_gets_no_leadership_back(self):
+        result = self.passed("lossy-link", "each")
+        self.assertEqual({len(each) for each in result.moves.values()}, {1})
+
+    def test_a_replay_beside_a_slow_sync(self):
+        self.assertNotIn("hangs", str(self.texts("replay-beside-slow-sync")))
+
+    def test_a_replay_that_wins_an_election(self):
+        self.passed("replay-wins-election")
+
+    def test_a_restart_during_a_replay(self):
+        self.passed("restart-during-replay")
+
+    def test_a_wrong_mtu_promises_no_election(self):
+        for text in self.texts("wrong-mtu", seconds=6):
+            self.assertIn("MTU", text)
+            self.assertNotRegex(text, "no leader|--replace")
+
+    def test_equal_links_in_bursts(self):
+        result = self.passed("equal-links-in-bursts", seconds=150, severity=0.5)
+        self.assertEqual([len(each) for each in result.moves.values()], [2])
+
+    def test_the_last_release_without_the_cures_fails(self):
+        python = matrix.python_of(matrix.COMPARED_RELEASE)
+        for row in ("hung-reads", "narrow-link", "replay-beside-slow-sync"):
+            plan = Plan(row, seconds=12, severity=0.6)
+            self.assertIn("calls succeed", failed_checks(plan, matrix.run_in(python, plan)), row)
+
+
+class CheckTests(SynchronousTestCase):
+    def failed(self, row, released=None, **changes):
+        statuses = [(9.0, "warn", "node-1 does not answer")]
+        result = Result("node-1", 1.0, 100, [], [], {}, statuses)
+        released = result._replace(failures=released or [])
+        return failed_checks(Plan(row), result._replace(**changes), released)
+
+    def test_one_sick_node(self):
+        self.assertEqual(self.failed("dead", failures=[4.9]), [])
+        self.assertEqual(self.failed("dead", failures=[5.0]), ["calls succeed"])
+        self.assertEqual(self.failed("dead", lost_locks=[1.0]), ["locks are kept"])
+        self.assertEqual(self.failed("dead", sick="node-2"), ["status names the cause"])
+
+    def test_a_bad_link_gets_longer(self):
+        self.assertEqual(self.failed("short-delay", failures=[9.9], lost_locks=[9.9]), [])
+        self.assertEqual(len(self.failed("short-delay", failures=[10], lost_locks=[10])), 2)
+
+    def test_no_worse_than_the_release(self):
+        self.assertEqual(self.failed("wrong-mtu", [6] * 20, failures=[6] * 25), [])
+        self.assertEqual(len(self.failed("wrong-mtu", [6] * 20, failures=[6] * 26)), 1)
+
+    def test_no_sick_node(self):
+        self.assertEqual(self.failed("none", moves={1: [3]}), ["leaders stay"])
+        self.assertEqual(self.failed("equal-links", moves={1: [3, 20]}), [])
+        self.assertEqual(self.failed("equal-links", moves={1: [3, 20, 900]}), ["leaders stay"])
+        for row, seconds in (("none", 1), ("equal-links", 30)):
+            statuses = [(seconds, "warn", "node-1 has a slow link")]
+            self.assertEqual(self.failed(row, statuses=statuses), ["nobody is blamed"])
+
+    def test_bad_arguments(self):
+        for argument in ("sneezes", "dead/boss", "--severity=2", "--seconds=-1", "--jobs=0"):
+            with redirect_stderr(StringIO()):
+                self.assertEqual(self.assertRaises(SystemExit, matrix.main, [argument]).code, 2)
