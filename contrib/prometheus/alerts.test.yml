@@ -204,7 +204,19 @@ tests:
         values: "0x6 1 1 0x2"
       - series: 'kvtwist_cpu_starved{job="kvtwist", instance="c"}'
         values: "1x10"
+      - series: 'kvtwist_slow_link{job="kvtwist", instance="b"}'
+        values: "0x6 1 1 0x2"
+      - series: 'kvtwist_slow_link{job="kvtwist", instance="d"}'
+        values: "1x10"
     alert_rule_test:
+      - eval_time: 2m
+        alertname: LinkSlowerThanOthers
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: d, severity: warning}
+            exp_annotations:
+              summary: "d has given up leadership, because its network link is slow."
+              description: "Writes wait for it if another node fails. It leads again by itself when its link is fast."
+              runbook: "docs/operations/runbooks.md#a-link-is-slow"
       - eval_time: 2m
         alertname: NodeStarved
         exp_alerts:

@@ -137,6 +137,16 @@ groups:
           description: "Writes wait for it if another node fails. Raise its CPU limit, or find out what else runs on its machine."
           runbook: "docs/operations/runbooks.md#a-node-is-starved-of-cpu-time"
 
+      - alert: LinkSlowerThanOthers
+        expr: kvtwist_slow_link == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has given up leadership, because its network link is slow."
+          description: "Writes wait for it if another node fails. It leads again by itself when its link is fast."
+          runbook: "docs/operations/runbooks.md#a-link-is-slow"
+
       - alert: DiskUnknown
         expr: kvtwist_disk_unknown == 1
         for: 3m

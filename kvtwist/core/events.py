@@ -28,8 +28,8 @@ has no events.
 ``hand_over``
     The node leads ``partition``, and asks another member, ``to``, to lead it. The ``cause`` is
     "owner" (this member is back), "stopping", "disk" (the node cannot write), "slow" (its disk is
-    slow), "starved" (of CPU time), "unreadable" (it cannot read a snapshot) or "move" (its own
-    replica must go).
+    slow), "starved" (of CPU time), "link" (its link is slow), "replay" (it has yet to apply what it
+    missed), "unreadable" (it cannot read a snapshot) or "move" (its own replica must go).
 ``membership``
     The node leads ``partition``, and changes its replicas. The ``change`` is "add" (``member`` gets
     a copy), "promote" (it has the copy, and votes) or "remove".
@@ -48,7 +48,11 @@ has no events.
     Whether the free space ``is_low``: under the node's reserve.
 ``disk_speed``
     The node's syncs take ``sync_ms``. If it ``is_slow``, it gives up leadership; otherwise it takes
-    it again. If its reads are the cause, ``record_us`` is the time for each record.
+    it again. If its reads are the cause, ``record_us`` is the time for each record. If one of them
+    does not end, ``open_read_ms`` is its age.
+``link_speed``
+    If the node's link ``is_slow``, it gives up leadership, because its commits wait for a round
+    trip of ``round_trip_ms``. Otherwise it takes it again.
 ``cpu_share``
     The node gets a ``share`` of a core, in thousandths. If it ``is_starved``, it gives up
     leadership; otherwise it takes it again.
@@ -96,6 +100,7 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "disk": {"condition": str},
     "disk_space": {"is_low": bool},
     "disk_speed": {"is_slow": bool, "sync_ms": int},
+    "link_speed": {"is_slow": bool, "round_trip_ms": int},
     "cpu_share": {"is_starved": bool, "share": int},
     "refused": {"limit": str, "count": int},
     "dropped": {"reason": str, "count": int},

@@ -6,6 +6,7 @@ the decoding of large values looks like a slow disk.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from math import exp, inf
 from typing import Final
@@ -32,9 +33,10 @@ class ReadLoad:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        self._open_count = self.read_count = 0
+        self.read_count = 0
+        self._open_records: deque[int] = deque()
         self._utilization = self._waited_seconds = self._records = 0.0
-        self._saturated_at = self._ended_at = self._began_at = -inf
+        self._saturated_at = self._ended_at = self._began_at = self._job_began_at = -inf
         self.record_seconds = 0.0
 
     @property
@@ -42,23 +44,40 @@ class ReadLoad:
         """Whether the disk is slow, and busy most of the time. A read that hangs prolongs that."""
         if not self.record_seconds:
             return False
-        now = self._began_at if self._open_count else self._seconds()
+        now = self._began_at if self._open_records else self._seconds()
         return abs(now - self._saturated_at) < SATURATED_SECONDS  # the clock may be set back
 
     @property
     def is_reading(self) -> bool:
-        return self._open_count > 0
+        return len(self._open_records) > 0
 
-    def begin(self) -> None:
-        if not self._open_count:
+    @property
+    def open_seconds(self) -> float:
+        """For how long the thread has been in one job, while a read waits for that to end."""
+        if not self._open_records:
+            return 0.0
+        return self._seconds() - max(self._began_at, self._job_began_at)
+
+    @property
+    def open_records(self) -> int:
+        """About how many records the oldest open read needs."""
+        return self._open_records[0]
+
+    def begin(self, records: int) -> None:
+        """A read of about so many *records* waits for the thread."""
+        if not self._open_records:
             self._began_at = self._seconds()
-        self._open_count += 1
+        self._open_records.append(max(1, records))
+
+    def note_job(self) -> None:
+        """Call it on the thread before each job, also one that reads no records."""
+        self._job_began_at = self._seconds()
 
     def end(self, waited_seconds: float, records: int) -> None:
         """A read of so many *records* has waited so long for the disk."""
         now, busy_seconds = self._seconds(), max(0.0, waited_seconds - GIL_SECONDS)
         idle_seconds = max(0.0, now - self._ended_at - busy_seconds)
-        self._open_count -= 1
+        self._open_records.popleft()
         self.read_count += 1
         self._began_at = self._ended_at = now
         self._utilization *= exp(-idle_seconds / MEAN_SECONDS)

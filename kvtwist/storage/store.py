@@ -135,7 +135,8 @@ class Store:
         self.read_load = ReadLoad(lambda: reactor.seconds())
         self.syncs = Histogram()
         self.fixed_sync_seconds = 0.0
-        self._sync_began: float | None = None
+        self._commit_began: float | None = None
+        self._is_syncing = False
         self._sync_bytes = 0
         self._largest_commit_bytes = 0
         self._sync_seconds = self._sync_squares = self._ended_seconds = 0.0
@@ -213,7 +214,7 @@ class Store:
             self._measure_later()
         self.commits += 1
         self._reclaimer.note_commit(batch.size_bytes, batch.deletes_range)
-        self._sync_began = self._reactor.seconds() if sync else None
+        self._commit_began, self._is_syncing = self._reactor.seconds(), sync
         self._sync_bytes = batch.size_bytes
         if self._sync_bytes > self._largest_commit_bytes:
             self._largest_commit_bytes = self._sync_bytes
@@ -236,13 +237,13 @@ class Store:
         """How long the syncs since the last call took; ``None`` if there were none.
 
         Each counts as much as it lasted, as for a write that meets it. One that is still running
-        counts once it is longer than they were.
+        counts once it is longer than they were. So does a commit behind which a sync waits.
         """
         total, squares = self._sync_seconds, self._sync_squares
         self._sync_seconds = self._sync_squares = 0.0
         if total:
             self._ended_seconds = squares / total
-        began = self._sync_began
+        began = self._commit_began if self._is_syncing or self._sync else None
         running = 0.0 if began is None else self._reactor.seconds() - began
         if running > self._ended_seconds:
             return running
@@ -256,8 +257,8 @@ class Store:
 
     def _committed(self, result: Failure | None, waiting: list[Deferred[None]]) -> None:
         self._committing = False
-        began, self._sync_began = self._sync_began, None
-        if began is not None:
+        began, self._commit_began = self._commit_began, None
+        if began is not None and self._is_syncing:
             seconds = max(1e-6, self._reactor.seconds() - began)
             self.syncs.add(seconds)
             self._sync_seconds += seconds
@@ -346,14 +347,20 @@ class Store:
         commit."""
         if self.condition is StoreCondition.FAILED or self._closing is not None:
             return fail(self._refusal())
-        return self._reader.do(lambda: job(self._engine))
+
+        def run() -> _Result | Again:
+            self.read_load.note_job()
+            return job(self._engine)
+
+        return self._reader.do(run)
 
     def read_records(
-        self, job: Callable[[Engine], _Result], count: Callable[[_Result], int]
+        self, job: Callable[[Engine], _Result], count: Callable[[_Result], int], expected: int
     ) -> Deferred[_Result]:
         """`read` for a request or a log entry, which `read_load` measures.
 
         :param count: returns how many records *job* has read for its result.
+        :param expected: about how many that will be.
         """
 
         waited_seconds = 0.0
@@ -369,7 +376,7 @@ class Store:
             self.read_load.end(waited_seconds, 0 if isinstance(result, Failure) else count(result))
             return result
 
-        self.read_load.begin()
+        self.read_load.begin(expected)
         return self.read(timed).addBoth(ended)
 
     def read_in_steps(self, steps: Iterator[_Result]) -> Deferred[list[_Result]]:

@@ -138,7 +138,8 @@ def _version_lines(survey: ClusterStatus, is_durable: bool) -> Iterator[str]:
     by_release: dict[str, list[str]] = {}
     for name, answer in survey.by_name().items():
         by_release.setdefault(printable(answer["software"]), []).append(name)
-    releases = "; ".join(f"{each} on {names(who)}" for each, who in sorted(by_release.items()))
+    oldest_first = sorted(by_release, key=lambda each: [(len(n), n) for n in each.split(".")])
+    releases = "; ".join(f"{each} on {names(by_release[each])}" for each in oldest_first)
     if is_durable:
         yield f"cluster version {survey.cluster_version()}, kvtwist {releases}"
     elif len(by_release) > 1:

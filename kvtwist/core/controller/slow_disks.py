@@ -8,6 +8,7 @@ limit: if all are slow, no other node would lead better.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from math import inf
 from statistics import median_low
 from typing import Final
 
@@ -33,49 +34,28 @@ VERY_SLOW_AFTER_SECONDS: Final = 4.0
 WELL_AFTER_SECONDS: Final = 10.0
 WELL_AFTER_SECONDS_MAX: Final = 600.0
 """The wait doubles with each relapse. After so long without one, it starts again."""
+SLOW_RECORD_US: Final = 250
+"""Reads are slow if a record takes so long, and `SLOW_FACTOR` times as long as on other disks."""
+RECORD_US_PER_LAG_MS: Final = 10
+SLOW_READS_SECONDS: Final = 0.4
+"""Slow reads end the leadership sooner than slow syncs, because their requests are refused."""
 
 
-class DiskJudge:
-    """Judges the disk of this node.
+class Hysteresis:
+    """Changes `is_slow` only after measurements have spoken against it for a while."""
 
-    :ivar sync_ms: the latest measurement.
-    :ivar is_very_slow: whether it is slow, and has stayed over `VERY_SLOW_MS`.
-    """
-
-    def __init__(self, slow_after_seconds: float = SLOW_AFTER_SECONDS) -> None:
+    def __init__(self, slow_after_seconds: float) -> None:
         self._slow_after_seconds = slow_after_seconds
-        self.sync_ms = 0
-        self.is_slow = self.is_very_slow = False
-        self._very_slow_at = 0.0
+        self.is_slow = False
         self._changing_since: float | None = None
         self._relapses = 0
         self._changed_at = -WELL_AFTER_SECONDS_MAX
 
-    def measured(
-        self,
-        now: float,
-        sync_ms: int,
-        others_ms: Collection[int],
-        commit_bytes: int = 0,
-        lag_ms: int = 0,
-    ) -> None:
-        """:param others_ms: what the members that are alive have reported.
-        :param commit_bytes: of the largest commit in this measurement.
-        :param lag_ms: how late this node's timers have been.
-        """
-        before_ms = self.sync_ms
-        self.sync_ms = min(sync_ms, SYNC_MS_MAX) if sync_ms >= SYNC_MS_MIN else 0
-        if min(before_ms, self.sync_ms) < VERY_SLOW_MS:
-            self._very_slow_at = now + VERY_SLOW_AFTER_SECONDS
-        self.is_very_slow = self.is_slow and now >= self._very_slow_at
-        limit_ms = max(SLOW_MS, SLOW_FACTOR * median_low(others_ms or [SYNC_MS_MAX]))
+    def measured(self, now: float, is_changing: bool) -> None:
+        """:param is_changing: whether this measurement speaks against `is_slow`."""
+        seconds = self._slow_after_seconds
         if self.is_slow:
-            is_changing = min(before_ms, self.sync_ms) < limit_ms / 2  # any disk has outliers
             seconds = backoff(self._relapses, WELL_AFTER_SECONDS, WELL_AFTER_SECONDS_MAX)
-        else:
-            limit_ms += max(0, commit_bytes - USUAL_COMMIT_BYTES) // BYTES_PER_MS_MIN
-            limit_ms += LAG_FACTOR * lag_ms
-            is_changing, seconds = self.sync_ms >= limit_ms, self._slow_after_seconds
         if not is_changing:
             self._changing_since = None
         elif self._changing_since is None:
@@ -86,6 +66,86 @@ class DiskJudge:
                 is_relapse = now - self._changed_at < WELL_AFTER_SECONDS_MAX
                 self._relapses = self._relapses + 1 if is_relapse else 0
             self._changing_since, self._changed_at = None, now
+
+    def reset(self) -> None:
+        """End `is_slow` at once."""
+        self.is_slow, self._changing_since = False, None
+
+
+class DiskJudge:
+    """Judges the syncs of this node.
+
+    :ivar sync_ms: the latest measurement.
+    :ivar is_very_slow: whether it is slow, and has stayed over `VERY_SLOW_MS`.
+    """
+
+    def __init__(self) -> None:
+        self._hysteresis = Hysteresis(SLOW_AFTER_SECONDS)
+        self.sync_ms = 0
+        self.is_very_slow = False
+        self._very_slow_at = 0.0
+
+    @property
+    def is_slow(self) -> bool:
+        return self._hysteresis.is_slow
+
+    def measured(
+        self,
+        now: float,
+        sync_ms: int,
+        others_ms: Collection[int],
+        commit_bytes: int = 0,
+        lag_ms: int | None = 0,
+    ) -> None:
+        """:param others_ms: what the members that are alive have reported.
+        :param commit_bytes: of the largest commit in this measurement.
+        :param lag_ms: how late this node's timers have been; ``None`` if it is starved, and so
+            cannot tell that its disk is slow.
+        """
+        before_ms = self.sync_ms
+        self.sync_ms = min(sync_ms, SYNC_MS_MAX) if sync_ms >= SYNC_MS_MIN else 0
+        if min(before_ms, self.sync_ms) < VERY_SLOW_MS:
+            self._very_slow_at = now + VERY_SLOW_AFTER_SECONDS
+        self.is_very_slow = self.is_slow and now >= self._very_slow_at
+        limit_ms = max(SLOW_MS, SLOW_FACTOR * median_low(others_ms or [SYNC_MS_MAX]))
+        if self.is_slow:
+            is_changing = min(before_ms, self.sync_ms) < limit_ms / 2  # any disk has outliers
+        else:
+            limit_ms += max(0, commit_bytes - USUAL_COMMIT_BYTES) // BYTES_PER_MS_MIN
+            is_changing = lag_ms is not None and self.sync_ms >= limit_ms + LAG_FACTOR * lag_ms
+        self._hysteresis.measured(now, is_changing)
+
+
+class ReadJudge:
+    """Judges the reads of this node.
+
+    A disk that was not saturated lately looks fast. So the slowest other disk counts, or equal
+    disks would pass the leadership around.
+    """
+
+    def __init__(self) -> None:
+        self._hysteresis = Hysteresis(SLOW_READS_SECONDS)
+        self._record_us = 0
+
+    @property
+    def is_slow(self) -> bool:
+        return self._hysteresis.is_slow
+
+    def measured(
+        self, now: float, record_us: int, others_us: Collection[int], lag_ms: int | None
+    ) -> None:
+        """:param record_us: the time for each record; 0 if the disk keeps up.
+        :param lag_ms: as for `DiskJudge.measured`.
+        """
+        before_us, self._record_us = self._record_us, record_us
+        limit_us = max(SLOW_RECORD_US, SLOW_FACTOR * max(others_us, default=inf))
+        if self.is_slow:
+            is_changing = min(before_us, record_us) < limit_us / 2
+        else:
+            is_changing = lag_ms is not None and (
+                record_us >= limit_us + RECORD_US_PER_LAG_MS * lag_ms
+            )
+        self._hysteresis.measured(now, is_changing)
 
 
 def commit_sync_ms(members: Collection[str], alive_ms: Mapping[str, int]) -> int:

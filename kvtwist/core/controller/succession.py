@@ -1,12 +1,15 @@
 """Who should lead a group next, whatever makes its leader hand over.
 
-Slow members come last, before them distant ones, and before those the replicas that must
-go. The cause decides who is eligible, and the order among equals::
+Replicas that replay come last, before them slow members, then distant ones, and then the replicas
+that must go. A *current* replica does not replay. The cause decides who is eligible, and the order
+among equals::
 
     cause       the leader               eligible voters                     among equals
-    owner       is not the best one      better, stable, fast and near       preference
-    slow        has a slow disk          wanted, stable and fast             preference
-    starved     lacks CPU time           wanted, stable and fast             preference
+    owner       is not the best one      better, stable, fast, near, current preference
+    slow        has a slow disk          wanted, stable, fast and current    preference
+    starved     lacks CPU time           wanted, stable, fast and current    preference
+    replay      is replaying             wanted, stable, known to be current preference
+    link        has a slow link          willing, fast and current           the longest log
     move        must leave the group     wanted and willing                  preference
     stopping    is on a node that stops  willing                             the longest log
     disk        cannot write             willing                             the longest log
@@ -15,13 +18,14 @@ go. The cause decides who is eligible, and the order among equals::
 
 Without need, a leadership only moves up the order of preference, so never in a circle. Nor does it
 go to a *distant* member while the leader has a majority nearby. Each majority of that member would
-include one of those, so not even a client beside it would gain.
+include one of those, so not even a client beside it would gain. Nor does it go to a
+*flapping* member, which would soon lose it in an election.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final, Literal, TypeAlias
 
@@ -35,7 +39,7 @@ DISTANT_FACTOR: Final = 10
 """A distant member has a longer round trip than that, and so many times that of a majority."""
 
 Cause: TypeAlias = Literal[
-    "owner", "slow", "starved", "move", "stopping", "disk", "unreadable", "failed"
+    "owner", "slow", "starved", "replay", "link", "move", "stopping", "disk", "unreadable", "failed"
 ]
 
 
@@ -47,8 +51,11 @@ class Facts:
     :ivar followers: the ids of the other voters, the longest log first.
     :ivar alive_ticks: for how long each has been alive; 0 if it is silent, or unwilling to lead.
     :ivar round_trips: the seconds of the last pings to each, the oldest first.
-    :ivar slow: those with slow disks, and those that are starved of CPU time.
+    :ivar slow: those with slow disks or links, and those that are starved of CPU time.
     :ivar is_starved: whether the leader is.
+    :ivar has_slow_link: whether the leader has.
+    :ivar replays: whether the replica of each replays. Members up to 0.9.0 do not report that.
+    :ivar flapping: those that have lately become silent again and again.
     """
 
     leader: str
@@ -58,24 +65,38 @@ class Facts:
     round_trips: Mapping[str, Sequence[float]]
     slow: Container[str]
     is_starved: bool = False
+    has_slow_link: bool = False
+    replays: Mapping[str, bool] = field(default_factory=dict)
+    flapping: Container[str] = ()
 
 
 def successors(group: Group, facts: Facts, cause: Cause) -> list[tuple[str, int]]:
     """The members that may take over, each with the id of its replica, the best first."""
     found = _eligible(group, facts, cause)
+    if cause == "link" and len(found) < majority(len(group.members)):
+        return []  # they would need the vote of this leader, whose log is longer
     distant = {name for name in found if _is_distant(name, group, facts)}
 
     def drawbacks(name: str) -> tuple[bool, ...]:
         is_leaving = name not in group.members
-        return not facts.alive_ticks.get(name), name in facts.slow, name in distant, is_leaving
+        is_silent, replays = not facts.alive_ticks.get(name), facts.replays.get(name, False)
+        return is_silent, replays, name in facts.slow, name in distant, is_leaving
 
     ranked = sorted(found, key=drawbacks)
-    return [(name, found[name]) for name in ranked if cause != "owner" or name not in distant]
+    if cause == "owner":
+        ranked = [name for name in ranked if name not in distant and name not in facts.flapping]
+    return [(name, found[name]) for name in ranked]
 
 
 def too_distant(group: Group, facts: Facts) -> list[str]:
     """The members that would be better leaders, but for their distance."""
     return [name for name in _eligible(group, facts, "owner") if _is_distant(name, group, facts)]
+
+
+def flapping_owners(facts: Facts) -> list[str]:
+    """The members that would be better leaders, if they did not flap."""
+    better = takewhile(facts.leader.__ne__, facts.candidates)
+    return [name for name in better if name in facts.flapping]
 
 
 def _eligible(group: Group, facts: Facts, cause: Cause) -> dict[str, int]:
@@ -84,10 +105,13 @@ def _eligible(group: Group, facts: Facts, cause: Cause) -> dict[str, int]:
     names, ticks_min = [*voters], int(cause != "failed")
     if cause == "owner":
         names = [*takewhile(facts.leader.__ne__, facts.candidates)]
-    elif cause in ("slow", "starved", "move"):
+    elif cause in ("slow", "starved", "replay", "move"):
         names = [*facts.candidates, *group.members]
-    if cause in ("owner", "slow", "starved"):  # this leader can also stay
-        names, ticks_min = [name for name in names if name not in facts.slow], STABLE_TICKS
+    if cause == "replay":  # even a slow member answers sooner
+        names, ticks_min = [n for n in names if facts.replays.get(n) is False], STABLE_TICKS
+    elif cause in ("owner", "slow", "starved", "link"):  # this leader can also stay
+        names = [name for name in names if name not in facts.slow and not facts.replays.get(name)]
+        ticks_min = 1 if cause == "link" else STABLE_TICKS  # its link makes others look unstable
     return {
         name: voters[name]
         for name in names

@@ -16,7 +16,7 @@ from kvtwist.core.raft.state import Cause, State
 def tick(state: State) -> None:
     """After a split vote, the election timer starts another election."""
     state.elapsed_ticks += 1
-    if state.elapsed_ticks >= state.timeout_ticks:
+    if state.elapsed_ticks >= state.timeout_ticks + state.delay_ticks:
         elections.campaign(state)
 
 

@@ -5,7 +5,7 @@
     FOLLOWER --timeout--> PRE_CANDIDATE --majority--> CANDIDATE --majority--> LEADER
     FOLLOWER --TimeoutNow-------------------------->  CANDIDATE
     any --a later term, or its leader--> FOLLOWER
-    LEADER --no active majority, a stalled disk, or removal--> FOLLOWER
+    LEADER --no active majority, a stalled disk, removal, or the caller--> FOLLOWER
 
 Source: the paper, sections 5.2 and 5.4.1; the dissertation, 4.2.3, 6.2, 9.6, 10.2.1.
 """

@@ -19,7 +19,7 @@ def tick(state: State) -> None:
     state.elapsed_ticks += 1
     if state.forwarded_reads:
         reads.drop_unanswered(state)
-    if state.elapsed_ticks >= state.timeout_ticks:
+    if state.elapsed_ticks >= state.timeout_ticks + state.delay_ticks:
         elections.campaign(state)
 
 

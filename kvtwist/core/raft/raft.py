@@ -196,6 +196,11 @@ class Raft:
         if state.disk_ticks < before and state.timeout_ticks >= 2 * base:  # drawn during a stall
             state.timeout_ticks = base + state.timeout_ticks % base
 
+    def delay_campaigns(self, ticks: int) -> None:
+        """Let the election timer run so much longer, because other voters would lead better. This
+        replica still votes, and obeys `TimeoutNow`."""
+        self._state.delay_ticks = ticks
+
     def step(self, message: Message) -> None:
         """Process a message. Messages to other replicas, or from `NO_REPLICA`, are ignored.
 
@@ -264,6 +269,12 @@ class Raft:
             return self._not_leader()
         self._wake_to_act()
         return leader.transfer_leadership(state, state.leading, to)
+
+    def step_down(self) -> None:
+        """Stop leading at once, although no follower may have the whole log."""
+        state = self._state
+        if state.leading is not None:
+            elections.become_follower(state, state.term, NO_REPLICA, Cause.HAND_OVER)
 
     def read_index(self, context: bytes) -> Dropped | None:
         """Ask for an index to read at. It comes in `Ready.reads`, or *context* comes in

@@ -198,6 +198,7 @@ class State:
         check for a majority.
     :ivar timeout_ticks: the election timeout, with a new random length each time.
     :ivar disk_ticks: see `kvtwist.core.raft.Raft.expect_syncs_of`.
+    :ivar delay_ticks: see `kvtwist.core.raft.Raft.delay_campaigns`.
     :ivar votes: the answers in the current election.
     :ivar role_cause: the cause of the latest role change.
     :ivar role_changes: those that the caller has not taken yet. They are no output: nothing must be
@@ -226,6 +227,7 @@ class State:
         self.elapsed_ticks = 0
         self.timeout_ticks = 0
         self.disk_ticks = 0
+        self.delay_ticks = 0
         self.votes: dict[int, bool] = {}
         self.role_cause = Cause.TIMEOUT
         self.role_changes: list[RoleChange] = []

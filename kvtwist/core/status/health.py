@@ -52,6 +52,10 @@ BEHIND: Final = "is behind"
 NEEDS_SNAPSHOT: Final = "needs a snapshot, which is on its way"
 SNAPSHOT_FAILS: Final = "needs a snapshot, whose transfer keeps failing"
 REPLAYS: Final = "is replaying the log after a snapshot"
+REPLAYS_MISSED: Final = "is replaying the writes that it has missed"
+CONGESTED: Final = "sends its log to the other replicas too slowly (the network is congested)"
+BEHIND_LINK: Final = "gets its entries late (the network is congested)"
+SHORT_ANSWERS: Final = "answers only short requests"
 OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
@@ -70,7 +74,8 @@ class ReplicaHealth:
 
     :ivar replica: its id; 0 if it is not known.
     :ivar status: its own status; ``None`` if its node did not answer, or has no such replica.
-    :ivar lag: the number of entries that it lacks; ``None`` if that is not known.
+    :ivar lag: the number of entries that it lacks; ``None`` if that is not known. Those that wait
+        for the link of a leader count at that leader.
     :ivar progress: what its leader knows about it.
     :ivar absent: why it does not take part; empty if it does.
     """
@@ -129,6 +134,7 @@ class Verdict:
     :ivar replica_problems: only of an available partition.
     :ivar is_stuck: whether the trouble is a leader that has a majority, but commits nothing.
     :ivar is_unknown: whether the trouble may be only that the asker cannot reach its replicas.
+    :ivar is_led: whether it is unavailable although its followers hear their leader.
     """
 
     partition: int | None
@@ -144,6 +150,7 @@ class Verdict:
     replica_problems: tuple[ReplicaProblem, ...] = ()
     is_stuck: bool = False
     is_unknown: bool = False
+    is_led: bool = False
 
     @property
     def is_available(self) -> bool:
@@ -216,7 +223,7 @@ def judge(
         not trouble and bool(leader) and (statuses[leader].is_stuck or _waits_for_snapshot(voters))
     )
     if is_stuck:
-        trouble = _stuck_commit(leader, voters)
+        trouble = _stuck_commit(leader, statuses[leader], voters)
     holders = {each.member for each in voters}
     unlinked = {each.member for each in faults if holders.intersection(each.others)}
     problems = (
@@ -271,6 +278,29 @@ def unless_out_of_reach(verdict: Verdict, out_of_reach: Collection[str]) -> Verd
     return replace(verdict, trouble=trouble, is_unknown=True)
 
 
+def unless_leaderless(verdict: Verdict, unheard_by: Mapping[str, Collection[str]]) -> Verdict:
+    """Mark an unavailable partition whose followers hear their leader, and so elect no other.
+
+    :param unheard_by: for each member that has told its status, the members that do not hear it.
+    """
+    statuses = {
+        each.member: each.status for each in verdict.replicas if each.status and each.is_voter
+    }
+    leader = _followed(statuses)
+    if verdict.is_available or leader not in unheard_by:
+        return verdict
+    followers = [
+        name
+        for name, each in statuses.items()
+        if _followed({name: each}) == leader and name not in unheard_by[leader]
+    ]
+    if 1 + len(followers) < verdict.needed:
+        return verdict
+    if leader not in statuses:
+        return replace(verdict, trouble=f"its leader {leader} {SHORT_ANSWERS}", is_led=True)
+    return replace(verdict, is_led=leader == verdict.leader)
+
+
 # -- the replicas -----------------------------------------------------------------------------
 
 
@@ -306,7 +336,7 @@ def _replicas(
     if source is None:
         return tuple(_without_status(name, 0, True, unreachable) for name in members)
     member = next(name for name, each in statuses.items() if each is source)
-    lag = 0 if leads else None
+    lag = source.unsent if leads else None
     replicas = [
         ReplicaHealth(member, source.replica, source.is_voter, source, lag, absent=source.stopped)
     ]
@@ -352,7 +382,7 @@ def _as_its_leader_sees(
         health.replica,
         health.is_voter,
         health.status,
-        leader.lag(other),
+        None if (lag := leader.lag(other)) is None else max(0, lag - leader.unsent),
         progress,
         absent,
     )
@@ -372,6 +402,8 @@ def _trouble_with_leader(
     full = [each.member for each in voters if each.member in disks and not each.absent]
     if len(voters) - len(absent) - len(full) < majority(len(voters)):
         return f"no majority can write: {names(full)}: {disks[full[0]]}"
+    if status.is_replaying:
+        return f"its leader {leader} {REPLAYS_MISSED}"
     if not (status.has_confirmed or status.is_stuck or _waits_for_snapshot(voters)):
         return f"its leader {leader} has not confirmed its term yet"
     return ""
@@ -383,7 +415,9 @@ def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
     return sum(not (each and each.needs_snapshot) for each in present) < majority(len(voters))
 
 
-def _stuck_commit(leader: str, voters: Sequence[ReplicaHealth]) -> str:
+def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> str:
+    if status.is_congested:
+        return f"its commit index is stuck: its leader {leader} {CONGESTED}"
     causes = [f"{each.member} {each.copy_state}" for each in voters if each.copy_state]
     late = [
         each.member for each in voters if each.lag != 0 and not (each.absent or each.copy_state)
@@ -463,7 +497,7 @@ def _replica_problem(
     unlinked: Collection[str],
 ) -> ReplicaProblem | None:
     """Why a voter could not replace its leader now."""
-    name, progress = health.member, health.progress
+    name = health.member
     if not name:
         return ReplicaProblem("", DISK_LOST)
     if health.absent:
@@ -472,8 +506,20 @@ def _replica_problem(
         return ReplicaProblem(name, f"cannot write: {disks[name]}")
     if name in unlinked:
         return ReplicaProblem(name, NO_LINK)
-    if progress is None or leader is None:
-        return None  # the leader itself; or the leader is absent, which is a problem already
+    if health.status is not None and health.status.is_replaying and not health.copy_state:
+        return ReplicaProblem(name, REPLAYS_MISSED)
+    return None if leader is None else _progress_problem(health, leader, unreachable)
+
+
+def _progress_problem(
+    health: ReplicaHealth, leader: ReplicaStatus, unreachable: Mapping[str, str]
+) -> ReplicaProblem | None:
+    """The part of `_replica_problem` that only a leader knows."""
+    name, progress = health.member, health.progress
+    if progress is None:  # the leader itself
+        return ReplicaProblem(name, CONGESTED) if leader.unsent else None
+    if leader.unsent and health.status is not None and not progress.needs_snapshot:
+        return ReplicaProblem(name, BEHIND, health.lag) if health.lag else None
     if problem := _lag_problem(name, progress, health.lag or 0):
         return problem
     if health.status is None:  # its leader hears it, but knows nothing of its disk and links
@@ -489,6 +535,8 @@ def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProb
         return ReplicaProblem(name, SNAPSHOT_FAILS)
     if progress.needs_snapshot:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
+    if progress.is_congested and (progress.is_stalled or progress.is_behind):
+        return ReplicaProblem(name, BEHIND_LINK)
     if progress.is_stalled:
         return ReplicaProblem(name, STALLED)
     if progress.is_behind:

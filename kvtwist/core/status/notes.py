@@ -87,6 +87,15 @@ def distance_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
         )
 
 
+def flapping_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    """:param answers: the status of each member."""
+    for name in sorted({name for each in answers.values() for name in each.get("flapping") or ()}):
+        yield (
+            f"{name} gets no leaderships, because it falls silent again and again: it restarts or "
+            "pauses, or the network loses or delays its packets"
+        )
+
+
 def salvage_notes(
     verdicts: Sequence[Verdict], silent: Collection[str], old_copies: Collection[str] = ()
 ) -> Iterator[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from kvtwist.core.controller.slow_links import DISTANCE_MS_MAX
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.raft.quorum import majority
@@ -38,6 +39,7 @@ class FollowerProgress:
     :ivar failed_snapshots: how many transfers in a row have failed. It is 0 again when one gets
         further than these.
     :ivar snapshot_error: why the last of them has failed.
+    :ivar ping_ms: how long pings to its node take now.
     """
 
     match: int
@@ -52,6 +54,7 @@ class FollowerProgress:
     sent_bytes: int = 0
     failed_snapshots: int = 0
     snapshot_error: str = ""
+    ping_ms: int = 0
 
     @property
     def needs_snapshot(self) -> bool:
@@ -77,6 +80,11 @@ class FollowerProgress:
     @property
     def is_stalled(self) -> bool:
         return self.stalled_ms >= STALL_MS
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether it answers, but later than any distance explains."""
+        return self.is_alive and self.ping_ms >= DISTANCE_MS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +113,7 @@ class ReplicaStatus:
     :ivar stopped: why the replica has stopped; empty while it runs.
     :ivar stalled_ms: for how long a leader has had uncommitted entries, and committed none.
         ``None`` from release 0.1.0.
+    :ivar is_replaying: whether it has been applying entries that it missed for over a second.
     """
 
     group: int
@@ -125,6 +134,7 @@ class ReplicaStatus:
     others: tuple[OtherReplica, ...] = ()
     stopped: str = ""
     stalled_ms: int | None = None
+    is_replaying: bool = False
 
     @property
     def voters(self) -> set[int]:
@@ -143,6 +153,19 @@ class ReplicaStatus:
             for each in self.others
         )
         return self.commit < self.last and len(self.voters) - late < majority(len(self.voters))
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether several followers are congested, and no other answers. Then the cause is
+        probably the link of this leader."""
+        alive = [each.progress for each in self.others if each.progress and each.progress.is_alive]
+        return len(alive) > 1 and all(each.is_congested for each in alive)
+
+    @property
+    def unsent(self) -> int:
+        """The number of a leader's entries that wait for its link, while no follower keeps up."""
+        keeps_up = any(each.progress and each.progress.has_caught_up for each in self.others)
+        return self.last - self.commit if self.is_congested and not keeps_up else 0
 
     def lag(self, other: OtherReplica) -> int | None:
         """The number of a leader's entries that *other* lacks; ``None`` if that is not known."""

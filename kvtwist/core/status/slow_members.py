@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
+from kvtwist.core.controller.slow_links import DISTANCE_MS_MAX, FAST_BYTES_PER_SECOND
 from kvtwist.core.status.summary import Summary
-from kvtwist.core.words import duration, names, read_rate
+from kvtwist.core.words import duration, names, read_rate, size
 
 _OTHERS_LEAD = "Other members lead. If one of them fails, writes may be slow."
 
@@ -28,10 +29,14 @@ def starved_members(answers: Iterable[Mapping[str, Any]]) -> dict[str, int]:
 
 
 def with_starved_members(summary: Summary, starved: Mapping[str, int]) -> Summary:
-    """Add them to a summary, also beside other problems: they may be the cause."""
-    if not starved:
-        return summary
-    fact = f"{names(starved)} {'is' if len(starved) == 1 else 'are'} starved of CPU time"
+    are = "is" if len(starved) == 1 else "are"
+    return (
+        _with_cause(summary, f"{names(starved)} {are} starved of CPU time") if starved else summary
+    )
+
+
+def _with_cause(summary: Summary, fact: str) -> Summary:
+    """Add *fact* to a summary, also beside other problems: it may be their cause."""
     if summary.level == "good":
         return Summary("warn", f"Everything can be read and written, but {fact}.", _OTHERS_LEAD)
     return summary._replace(more=f"{summary.more} {fact}.".lstrip())
@@ -42,6 +47,30 @@ def starved_member_notes(starved: Mapping[str, int]) -> Iterator[str]:
         yield (
             f"{name} gets only {share / 10:g} % of a CPU core, much less than the other members: "
             "raise its CPU limit, or find out what else runs on its machine"
+        )
+
+
+def slow_links(answers: Iterable[Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
+    """Return the measurements of each member with a slow link."""
+    return {each["name"]: each for answer in answers for each in answer.get("slow_links") or ()}
+
+
+def with_slow_links(summary: Summary, slow: Collection[str]) -> Summary:
+    has = "has a slow link" if len(slow) == 1 else "have slow links"
+    return _with_cause(summary, f"{names(slow)} {has}") if slow else summary
+
+
+def slow_link_notes(slow: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    for name, link in slow.items():
+        if link["round_trip_ms"] >= DISTANCE_MS_MAX:
+            how = f"needs {duration(link['round_trip_ms'] / 1000)} for a round trip"
+        elif link["bytes_per_second"] < FAST_BYTES_PER_SECOND:
+            how = f"carries only {size(link['bytes_per_second'])} a second, or loses packets"
+        else:
+            how = "was slow, and is fast now"
+        yield (
+            f"the link of {name} {how}: it leads again when its link has been as fast as those of "
+            "the other members for a while"
         )
 
 
@@ -56,6 +85,12 @@ def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:
 def slow_member_notes(answers: Iterable[Mapping[str, Any]]) -> Iterator[str]:
     for answer in filter(has_slow_disk, answers):
         name, sync_ms = answer["name"], answer.get("sync_ms")
+        if open_read_ms := answer.get("open_read_ms"):
+            yield (
+                f"a read of {name} has waited for its disk for {duration(open_read_ms / 1000)}: "
+                "check that disk, and the log of its kernel"
+            )
+            continue
         if record_us := answer.get("slow_record_us"):
             yield (
                 f"the disk of {name} reads only {read_rate(record_us)}, which was too slow for its "

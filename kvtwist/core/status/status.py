@@ -35,6 +35,7 @@ from kvtwist.core.status.health import (
     by_trouble,
     judge,
     judge_in_memory,
+    unless_leaderless,
     unless_out_of_reach,
 )
 from kvtwist.core.status.layouts import layout_notes, unless_stuck, with_layout
@@ -46,15 +47,18 @@ from kvtwist.core.status.low_disks import (
     refuses_growth,
     with_low_disks,
 )
-from kvtwist.core.status.notes import distance_notes, notes
+from kvtwist.core.status.notes import distance_notes, flapping_notes, notes
 from kvtwist.core.status.overload import with_overload
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
 from kvtwist.core.status.slow_members import (
+    slow_link_notes,
+    slow_links,
     slow_member_notes,
     slow_members,
     starved_member_notes,
     starved_members,
+    with_slow_links,
     with_slow_members,
     with_starved_members,
 )
@@ -283,6 +287,11 @@ class ClusterStatus:
         broken = broken_links(members, answers, self.partition_map.settings.durable)
         return broken, link_faults(members, answers, broken)
 
+    def _unexplained_faults(self) -> list[LinkFault]:
+        """A slow link also loses connections, and advice about firewalls would mislead."""
+        slow = slow_links(self.by_name().values())
+        return [each for each in self._links()[1] if each.member not in slow]
+
     def verdicts(
         self, partitions: Iterable[int], lost_members: Collection[str] = ()
     ) -> list[Verdict]:
@@ -317,6 +326,9 @@ class ClusterStatus:
         verdicts = [
             unless_stuck(blame_low_disks(each, low), partition_map, epoch) for each in verdicts
         ]
+        answers = self.by_name()
+        unheard_by = {name: each for name, each in self.silent_for().items() if name in answers}
+        verdicts = [unless_leaderless(each, unheard_by) for each in verdicts]
         return [unless_out_of_reach(each, self.out_of_reach) for each in verdicts]
 
     def verdict_of_meta(self) -> Verdict | None:
@@ -371,7 +383,7 @@ class ClusterStatus:
             summary = summarize_gateway(engine, trouble, slowest_seconds, warning)
             return with_overload(summary, self.overloaded())
         states = states or self.states()
-        _, faults = self._links()
+        faults = self._unexplained_faults()
         summary = summarize(
             verdicts, states, settings.replicas, settings.durable, slowest_seconds, faults
         )
@@ -381,6 +393,7 @@ class ClusterStatus:
         summary = with_layout(summary, self.partition_map, self.by_name())
         summary = with_unchecked(with_skews(summary, self.skews), self.unchecked())
         summary = with_starved_members(summary, starved_members(self.by_name().values()))
+        summary = with_slow_links(summary, slow_links(self.by_name().values()))
         return with_overload(summary, self.overloaded())
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
@@ -399,10 +412,11 @@ class ClusterStatus:
         if has_diverged:  # all other advice would destroy data, or be in vain
             return [*filter(None, about_security), *about_rollbacks]
         abstains = any(abstentions(self.by_name().values()))  # such a node closes its links itself
-        faults = [] if abstains else self._links()[1]
+        faults = [] if abstains else self._unexplained_faults()
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         starved = starved_members(self.by_name().values())
-        stopped = self.silent().keys() - self.out_of_reach - starved.keys()
+        links = slow_links(self.by_name().values())
+        stopped = self.silent().keys() - {*self.out_of_reach, *starved, *links, *self.by_name()}
         return [
             *filter(None, about_security),
             *about_rollbacks,
@@ -412,11 +426,13 @@ class ClusterStatus:
             *map(str, self.unchecked()),
             *slow_member_notes(self.by_name().values()),
             *starved_member_notes(starved),
+            *slow_link_notes(links),
             *low_disk_notes(low_disks(self.by_name())),
             *notes(self.partition_map, stopped, groups, old_copies),
             *copy_notes(verdicts),
             *layout_notes(self.partition_map, verdicts, self.by_name(), sum(self.sizes().values())),
             *distance_notes(self.by_name()),
+            *flapping_notes(self.by_name()),
         ]
 
     def cluster_version(self) -> int:

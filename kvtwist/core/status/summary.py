@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvtwist.core.status.health import STALL_CAUSES, UNHEARD, ReplicaProblem, Verdict
+from kvtwist.core.status.health import (
+    CONGESTED,
+    SHORT_ANSWERS,
+    STALL_CAUSES,
+    UNHEARD,
+    ReplicaProblem,
+    Verdict,
+)
 from kvtwist.core.status.links import LinkFault
 from kvtwist.core.words import duration, joined, names
 
@@ -222,7 +229,7 @@ def _reserve(verdicts: Iterable[Verdict], members: Mapping[str, str]) -> str:
 
 def _complete(verdict: Verdict) -> set[str]:
     """The members with a copy that could take part in every majority now."""
-    missing = {each.member for each in verdict.replica_problems}
+    missing = {each.member for each in verdict.replica_problems if each.why != CONGESTED}
     return {each.member for each in verdict.replicas if each.is_voter} - missing
 
 
@@ -268,13 +275,34 @@ def _bad(
     if any(_is_split(each, faults) for each in unavailable):
         text = f"{_of(len(unavailable), total)} cannot be read or written: {faults[0].fact}."
         return _unusable(text, f"If this lasts, {faults[0].advice}.", len(unavailable), total)
+    if led := [each for each in unavailable if each.is_led]:
+        return _unusable(*_despite_leader(led, total), len(unavailable), total)
     return election(len(unavailable), total)
+
+
+def _despite_leader(led: Sequence[Verdict], total: int) -> tuple[str, str]:
+    """The two sentences for partitions whose followers hear their leader."""
+    trouble = led[0].trouble
+    count = sum(each.trouble == trouble for each in led)
+    why = trouble if count == 1 else trouble.replace("its leader", "their leader", 1)
+    if not trouble.endswith(SHORT_ANSWERS):
+        return (
+            f"{_of(count, total)} cannot be read or written now: {why}.",
+            "The followers hear it.",
+        )
+    more = (
+        "The followers hear it, so they elect no other leader. Unless it is overloaded, large "
+        "packets probably get lost: check the MTU of its network."
+    )
+    return f"{_of(count, total)} cannot be checked: {why}.", more
 
 
 def _why_stuck(stuck: Sequence[Verdict], members: Mapping[str, str]) -> str:
     voters = (each for verdict in stuck for each in verdict.replicas if each.is_voter)
     copying = {each.member: each.copy_state for each in voters if each.copy_state}
     causes = [f"{name} {state}." for name, state in sorted(copying.items())]
+    congested = {each.leader for each in stuck if each.trouble.endswith(CONGESTED)}
+    causes += [f"{name} {CONGESTED}." for name in sorted(congested)]
     if causes:
         causes += (f"{each}." for each in _troubles(members))
     if not causes or any(STALL_CAUSES in each.trouble for each in stuck):

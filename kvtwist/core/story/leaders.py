@@ -32,6 +32,8 @@ HANDS_OVER: Final = {
     "disk": "because it cannot write",
     "slow": "because its disk is slow",
     "starved": "because it is starved of CPU time",
+    "link": "because its link is slow",
+    "replay": "because it is replaying the writes that it has missed",
     "unreadable": "because it cannot read its data for a snapshot",
     "move": "because it gives up its replica",
 }

@@ -23,6 +23,7 @@ from kvtwist.core.story.troubles import (
     Founding,
     Joining,
     LayoutSwitch,
+    LinkSpeedChange,
     Missed,
     RefusedEpisode,
     ReplicaStops,
@@ -65,6 +66,7 @@ class Story:
             "disk": self._disk,
             "disk_space": self._disk_space,
             "disk_speed": self._disk_speed,
+            "link_speed": self._link_speed,
             "cpu_share": self._cpu_share,
             "refused": self._refused,
             "dropped": self._dropped,
@@ -148,6 +150,13 @@ class Story:
         change.sync_seconds = event.fields["sync_ms"] / 1000
         record_us = event.fields.get("record_us")
         change.record_us = record_us if isinstance(record_us, int) else 0
+        open_read_ms = event.fields.get("open_read_ms")
+        change.open_seconds = open_read_ms / 1000 if isinstance(open_read_ms, int) else 0.0
+
+    def _link_speed(self, event: Event) -> None:
+        speed = "slow" if event.fields["is_slow"] else "ok"
+        change = self._episodes.grow(LinkSpeedChange(event.at_seconds, event.node, speed))
+        change.round_trip_seconds = event.fields["round_trip_ms"] / 1000
 
     def _cpu_share(self, event: Event) -> None:
         state = "starved" if event.fields["is_starved"] else "ok"

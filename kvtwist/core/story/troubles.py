@@ -105,7 +105,7 @@ class DiskSpeedChange(Episode):
 
     def __init__(self, at_seconds: float, *subject: str) -> None:
         super().__init__(at_seconds, *subject)
-        self.sync_seconds = 0.0
+        self.sync_seconds = self.open_seconds = 0.0
         self.record_us = 0
         self.kind = "disk slow" if subject[1] == "slow" else "disk ok"
         self.level = "good" if self.kind == "disk ok" else "warn"
@@ -114,9 +114,32 @@ class DiskSpeedChange(Episode):
         node, speed = self.subject
         if speed == "fast":
             return f"{node} may lead again: its disk is as fast as the others."
+        if self.open_seconds:
+            waited = duration(self.open_seconds)
+            return f"{node} gives up leadership: a read has waited for its disk for {waited}."
         if self.record_us:
             return f"{node} gives up leadership: its disk reads only {read_rate(self.record_us)}."
         return f"{node} gives up leadership: its syncs take {duration(self.sync_seconds)}."
+
+
+class LinkSpeedChange(Episode):
+    """The link of a node holds up its commits, or is no worse than the others any more.
+
+    :param subject: the node, and "slow" or "ok".
+    """
+
+    def __init__(self, at_seconds: float, *subject: str) -> None:
+        super().__init__(at_seconds, *subject)
+        self.round_trip_seconds = 0.0
+        self.kind = "link ok" if subject[1] == "ok" else "link slow"
+        self.level = "good" if self.kind == "link ok" else "warn"
+
+    def text(self) -> str:
+        node, speed = self.subject
+        if speed == "ok":
+            return f"{node} may lead again: the links of the others are no better."
+        needs = duration(self.round_trip_seconds)
+        return f"{node} gives up leadership: a round trip to its followers takes {needs}."
 
 
 class CpuShareChange(Episode):

@@ -151,6 +151,7 @@ class Controller:
         is_due = self._host.cpu.tick(cpus) or number % BALANCE_TICKS == 0
         is_looking = is_due or self._sealing.is_urgent
         if is_looking:
+            self._host.replaying = {n: e.replaying for n, e in reports if e.replaying is not None}
             if self._store.condition is StoreCondition.OPEN:
                 self._meta_group.check()
             self._reconfiguration.look(self._host.led_groups())
@@ -159,7 +160,8 @@ class Controller:
                 name: each.cpu.share for name, each in reports if each.cpu.is_starved
             }
             disks = {name: each.disk for name, each in reports if each.disk is not None}
-            self._host.compare_disks(self._cluster.founded(), disks, number)
+            links = {name: each.link for name, each in reports if each.link is not None}
+            self._host.compare_speeds(self._cluster.founded(), disks, links, number)
             self._host.balance_leaders(self._reconfiguration.changing)
             self._host.note_stalls(number)
             told = [match for _, each in reports for match in each.matches]
@@ -176,17 +178,20 @@ class Controller:
     def _report(self) -> Report:
         stopped = sorted((each.group, each.raft.replica) for each in self._host.to_replace())
         known, disk, sealing = self._reconfiguration, self._host.disk_speeds.own, self._sealing
+        links = self._host.link_speeds
         return Report(
             known.reached,
             known.voters,
             tuple(stopped),
-            disk,
+            disk._replace(is_slow=disk.is_slow or links.is_slow),
             sealing.is_ready,
             sealing.sealed,
             sealing.lagging,
             self._spread_bytes,
             self._host.cpu.report,
             stalled=frozenset(self._waiting_groups),
+            replaying=self._host.groups_with_missed_entries(),
+            link=links.report,
         )
 
     def _seen(self) -> Seen:

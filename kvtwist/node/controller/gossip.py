@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import astuple
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args
 
 from twisted.logger import Logger
 from twisted.protocols import amp
@@ -28,6 +28,7 @@ from kvtwist.core.cluster.groups import SHARED, Group
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.seen import Sealed
+from kvtwist.core.controller.slow_links import LinkReport, LinkState
 from kvtwist.core.controller.starvation import CORE, CpuReport
 from kvtwist.core.swim import Message
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
@@ -65,6 +66,8 @@ class Report(NamedTuple):
     cpu: CpuReport = CpuReport()
     matches: tuple[Match, ...] = ()
     stalled: frozenset[int] | None = frozenset()
+    replaying: frozenset[int] | None = frozenset()
+    link: LinkReport | None = None
 
 
 class MapGossip:
@@ -179,6 +182,10 @@ class MapGossip:
             "is_starved": report.cpu.is_starved or None,
             "matches": [number for each in self.matches[:MATCHES_MAX] for number in each] or None,
             "stalled": sorted(report.stalled or ()),
+            "replaying": sorted(report.replaying or ()),
+            "link_state": report.link and report.link.state,
+            "link_ms": (report.link and report.link.round_trip_ms) or None,
+            "link_rate": (report.link and report.link.bytes_per_second) or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -247,7 +254,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
     share = arguments.get("cpu_share")  # members up to 0.8.0 send none
-    stalled = arguments.get("stalled")
+    stalled, replaying = arguments.get("stalled"), arguments.get("replaying")
     own = Report(
         disk=disk,
         is_ready=bool(arguments.get("is_ready")),
@@ -261,6 +268,8 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
         ),
         matches=_checked_matches(name, arguments.get("matches") or (), topology),
         stalled=None if stalled is None else frozenset(topology.groups.keys() & stalled),
+        replaying=None if replaying is None else frozenset(topology.groups.keys() & replaying),
+        link=_checked_link(arguments),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves
@@ -278,6 +287,14 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     return own._replace(
         reached=tuple(sorted(reached)), voters=tuple(sorted(voters)), stopped=tuple(sorted(stopped))
     )
+
+
+def _checked_link(arguments: Arguments) -> LinkReport | None:
+    """A state that this release does not know counts as no report."""
+    state: Any = arguments.get("link_state")
+    if state not in get_args(LinkState):
+        return None
+    return LinkReport(state, arguments.get("link_ms") or 0, arguments.get("link_rate") or 0)
 
 
 def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:

@@ -14,8 +14,9 @@ frozen itself does not believe that all others are silent (W7).
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kvtwist.core.cluster.topology import Topology
@@ -27,6 +28,9 @@ PAUSE_TICKS_MIN: Final = 10
 """A node that has missed so many ticks may have missed a member's return."""
 RESUME_TICKS: Final = 20
 """It gets this long to read what has arrived meanwhile."""
+FLAPPING_SILENCES: Final = 3
+FLAPPING_TICKS: Final = 600
+"""A member flaps if it has become silent so often in this time."""
 
 
 @dataclass(slots=True, eq=False)
@@ -39,6 +43,7 @@ class _Member:
     :ivar was_heard: whether a message has come since this node started.
     :ivar is_willing: whether it is willing to lead.
     :ivar accusation: the last event about it: suspect, dead, or alive if it is neither.
+    :ivar silence_ticks: when its latest silences began.
     """
 
     identity: str
@@ -48,6 +53,7 @@ class _Member:
     was_heard: bool = False
     is_willing: bool = False
     accusation: State = State.ALIVE
+    silence_ticks: deque[int] = field(default_factory=lambda: deque(maxlen=FLAPPING_SILENCES))
 
 
 class MemberView(NamedTuple):
@@ -178,6 +184,7 @@ class NodeLiveness:
             self._report_silent(name)
 
     def _report_silent(self, name: str) -> None:
+        self._members[name].silence_ticks.append(self._swim.now_tick)
         self._events.member_silent(name)
         self._on_silent(name)
 
@@ -214,6 +221,13 @@ class NodeLiveness:
         if member is None or not member.is_willing or not self.is_alive(name):
             return 0
         return self._swim.now_tick - member.alive_since_tick
+
+    def is_flapping(self, name: str) -> bool:
+        """Whether *name* has lately become silent again and again, as behind a lossy link."""
+        member = self._members.get(name)
+        if member is None or len(member.silence_ticks) < FLAPPING_SILENCES:
+            return False
+        return self._swim.now_tick - member.silence_ticks[0] < FLAPPING_TICKS
 
     def unwilling_ticks(self, name: str) -> int:
         """For how long *name* has been alive, but not willing to lead; else 0."""

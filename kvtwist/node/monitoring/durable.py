@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from twisted.python.failure import Failure
 
+from kvtwist.core.controller.slow_links import LinkReport
 from kvtwist.core.status.metrics import HISTOGRAM, Metric, gauge
 from kvtwist.node.events import COUNT_SECONDS, NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
@@ -68,8 +69,11 @@ class DurableReports:
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
             "slow_record_us": self._host.disk_speeds.slow_record_us or None,
+            "open_read_ms": self._host.disk_speeds.open_read_ms or None,
+            "slow_links": _slow_links(self._host.slow_links()) or None,
             "starved": [{"name": name, "share": starved[name]} for name in sorted(starved)] or None,
             "distant": sorted(self._host.leader_balancer.distant) or None,
+            "flapping": sorted(self._host.leader_balancer.flapping) or None,
         }
 
     def refused_members(self) -> set[str]:
@@ -102,6 +106,11 @@ class DurableReports:
         meaning = "1 while the node gives up leadership, because others get much more CPU time."
         yield gauge("kvtwist_cpu_starved", meaning, int(self._host.cpu.is_starved))
         meaning = (
+            "1 while the node gives up leadership, because its link is much slower than others'."
+        )
+        is_slow = self._host.link_speeds.report.state == "slow"
+        yield gauge("kvtwist_slow_link", meaning, int(is_slow))
+        meaning = (
             "Unix time of the latest complete backup; 0 if there was none since this node started."
         )
         yield gauge("kvtwist_backup_timestamp_seconds", meaning, self._backup_seconds)
@@ -127,6 +136,17 @@ class DurableReports:
             self._disk_use = result
 
         self._store.disk_use().addBoth(measured)
+
+
+def _slow_links(reports: Mapping[str, LinkReport]) -> list[Arguments]:
+    return [
+        {
+            "name": name,
+            "round_trip_ms": each.round_trip_ms,
+            "bytes_per_second": each.bytes_per_second,
+        }
+        for name, each in sorted(reports.items())
+    ]
 
 
 def _oldest(in_doubt: list[InDoubt]) -> list[Arguments]:

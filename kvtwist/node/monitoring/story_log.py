@@ -35,6 +35,8 @@ KINDS: Final = frozenset(
         "disk ok",
         "cpu starved",
         "cpu ok",
+        "link slow",
+        "link ok",
     )
 )
 """Only these kinds are logged here. Other parts of the node log the rest, with more details."""

@@ -34,6 +34,7 @@ class CpuShare:
         self._events = events
         self._judge = CpuJudge(TICK_SECONDS)
         self._busy_loop = Ticker(reactor, 0, lambda: None)
+        self._lag_tick, self._lag_at = 0, 0.0
         self.report = CpuReport()
         self.starved_others: dict[str, int] = {}
 
@@ -53,6 +54,14 @@ class CpuShare:
         if judge.is_starved != before.is_starved:
             self._events.add("cpu_share", is_starved=self.is_starved, share=self.report.share)
         return self.report != before
+
+    def take_lag_ms(self, tick: int) -> int | None:
+        """Return how late the ticks since the last call have been, on average. It is ``None`` for
+        a starved node, which judges neither its disk nor its link."""
+        now = self._seconds()
+        lag_seconds = (now - self._lag_at) / (tick - self._lag_tick) - TICK_SECONDS
+        self._lag_tick, self._lag_at = tick, now
+        return None if self.is_starved else max(0, round(1000 * lag_seconds))
 
     def stop(self) -> None:
         self._busy_loop.stop()

@@ -7,7 +7,7 @@ This module starts and ends them, hands their leaderships over, and reports on t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -17,6 +17,7 @@ from twisted.protocols import amp
 
 from kvtwist.core.cluster.groups import FIRST_PARTITION_GROUP, META, SHARED, Group, replicas_at
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.slow_links import LinkReport
 from kvtwist.core.controller.succession import Cause, Facts
 from kvtwist.core.raft import Message
 from kvtwist.core.raft.messages import AppendRequest
@@ -36,6 +37,7 @@ from kvtwist.node.replication.driving.multiraft import MultiRaft
 from kvtwist.node.replication.driving.recovery import ReplicaRecovery
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
+from kvtwist.node.replication.link_speeds import LinkSpeeds
 from kvtwist.node.replication.log.compaction import HeldLogs, Match
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.room import Room
@@ -60,6 +62,10 @@ STALLED_COMMIT_TICKS: Final = 4
 """A leader that commits nothing for so long needs the followers that replay."""
 HASTY_TICKS: Final = 20
 """Members get the map of a new layout at different times, and drop requests for votes till then."""
+SLOW_LINK_DELAY_TICKS: Final = 60
+"""A node with a slow link campaigns so much later. It often has the longest log, and would win."""
+BACKLOG_SECONDS_MAX: Final = 2.0
+"""It drops a longer backlog, behind which its request for an election would wait."""
 _POLL_SECONDS: Final = 0.02
 _OPEN: Final = StoreCondition.OPEN
 
@@ -76,6 +82,7 @@ class ReplicaHost:
     :ivar topology: the map that the disk has.
     :ivar clones: knows whether this node abstains from Raft.
     :ivar groups: those of that map.
+    :ivar replaying: what each other member reports as its `groups_with_missed_entries`.
     :ivar on_tick: called with the number of each tick of the replicas.
     :ivar after_tick: likewise, after *on_tick*.
     :ivar on_transactions: the `Partition.on_transactions` of all. Set it before the start.
@@ -139,10 +146,13 @@ class ReplicaHost:
         )
         self._held_logs = HeldLogs()
         self._stalls = Stalls()
-        self._was_low = False
+        self._was_low = self._has_dropped_backlog = False
         self._sealed = 0, 0.0  # the seal of the map, and since when
         self.cpu = CpuShare(reactor, seconds, events)
         self.disk_speeds = DiskSpeeds(name, store, events, self.cpu)
+        self.link_speeds = LinkSpeeds(transport, seconds, events)
+        self._link_reports: Mapping[str, LinkReport] = {}
+        self.replaying: Mapping[str, Container[int]] = {}
         self._is_running = False
         self.groups: Mapping[int, Group] = {}
         store.on_full(self._store_full)
@@ -225,7 +235,10 @@ class ReplicaHost:
     def describe(self, first: int, count: int) -> StatusPage:
         """Status of at most *count* replicas, from group *first* on."""
         replicas = {**self.replicas.all(), **self.replicas.stopped()}
-        return status_page(replicas, self.groups, self._is_linked, first, count, self._stalls)
+        pings = self._transport.ping_seconds
+        return status_page(
+            replicas, self.groups, self._is_linked, first, count, self._stalls, pings
+        )
 
     def _is_linked(self, name: str) -> bool:
         """Whether messages travel to the member and back."""
@@ -340,6 +353,9 @@ class ReplicaHost:
     def facts(self, group: Group, replica: Replica) -> Facts:
         """For the choice of the leader after *replica*."""
         names = [each.member for each in group.replicas if each.member]
+        replays = {
+            name: group.id in self.replaying[name] for name in names if name in self.replaying
+        }
         return Facts(
             self._name,
             self.topology.candidates(group),
@@ -348,6 +364,9 @@ class ReplicaHost:
             {name: self._transport.round_trips(name) for name in names},
             self.disk_speeds.slow_members,
             self.cpu.is_starved,
+            self.link_speeds.is_slow,
+            replays | {self._name: replica.is_replaying},
+            {name for name in names if self._liveness.is_flapping(name)},
         )
 
     def balance_leaders(self, changing: Iterable[int]) -> None:
@@ -364,17 +383,37 @@ class ReplicaHost:
             self.leader_balancer.hand_over_all(self.led_groups(), "disk")
         failed = [(self.groups[id], self.replicas.replica(id)) for id in self.replicas.leaderless]
         self.leader_balancer.ask_for_elections(failed)
-        if failed:
+        if self._transport.has_unsent:
             self._write_batch.run(self._transport.flush)
 
-    def compare_disks(
-        self, topology: Topology, reported: Mapping[str, DiskSpeed], tick: int
+    def compare_speeds(
+        self,
+        topology: Topology,
+        disks: Mapping[str, DiskSpeed],
+        links: Mapping[str, LinkReport],
+        tick: int,
     ) -> None:
-        """:param reported: by the other members."""
-        names = [each.name for each in topology.members]
-        alive = {name: reported.get(name) for name in names if self._liveness.is_alive(name)}
+        """Judge the disk and the link of this node by what the other members have reported."""
+        alive = [each.name for each in topology.members if self._liveness.is_alive(each.name)]
+        lag_ms = self.cpu.take_lag_ms(tick)
+        self._compare_disks({name: disks.get(name) for name in alive}, lag_ms)
+        holders, self._link_reports = self._transport.connections.holders, links
+        self._compare_links({name: links.get(name) for name in alive if name in holders}, lag_ms)
+
+    def _compare_links(self, alive: Mapping[str, LinkReport | None], lag_ms: int | None) -> None:
+        speeds, was_slow = self.link_speeds, self.link_speeds.is_slow
+        speeds.look(alive, self.led_groups(), None if self._transport.is_busy else lag_ms)
+        if not self.leader_balancer.awaits_election:
+            self._has_dropped_backlog = False
+        elif not self._has_dropped_backlog:  # a new connection needs time for its first ping
+            self._has_dropped_backlog = self._transport.drop_unsent(BACKLOG_SECONDS_MAX)
+        if speeds.is_slow or was_slow:
+            for replica in self.replicas.all().values():
+                replica.raft.delay_campaigns(SLOW_LINK_DELAY_TICKS if speeds.is_slow else 0)
+
+    def _compare_disks(self, alive: Mapping[str, DiskSpeed | None], lag_ms: int | None) -> None:
         speeds, before = self.disk_speeds, self.disk_speeds.commit_sync_ms
-        speeds.look(self._seconds(), tick, alive, self.groups)
+        speeds.look(self._seconds(), lag_ms, alive, self.groups)
         if before or speeds.commit_sync_ms:
             for id, replica in self.replicas.all().items():
                 sync_ms = speeds.commit_sync_ms.get(id, 0)
@@ -385,6 +424,18 @@ class ReplicaHost:
         dead = self._liveness.dead() if self.cpu.starved_others else set()
         shares = {name: each for name, each in self.cpu.starved_others.items() if name not in dead}
         return shares | ({self._name: self.cpu.report.share} if self.cpu.is_starved else {})
+
+    def slow_links(self) -> dict[str, LinkReport]:
+        """Return the report of each such member, because it may not answer status in time."""
+        reports = {**self._link_reports, self._name: self.link_speeds.report}
+        slow = {name: each for name, each in reports.items() if each.state == "slow"}
+        dead = self._liveness.dead() if slow else set()
+        return {name: each for name, each in slow.items() if name not in dead}
+
+    def groups_with_missed_entries(self) -> frozenset[int]:
+        """Return those whose replicas here would answer no request until a replay has ended."""
+        replicas = self.replicas.all().values()
+        return frozenset([each.group for each in replicas if each.has_missed_entries])
 
     def exchange_matches(self, told: Iterable[Match]) -> tuple[Match, ...]:
         """Note the matches that other leaders have sent, and return those of the leaders on this

@@ -2,11 +2,14 @@
 stops.
 
 The load is spread evenly, and clients find the leader at once, when each partition is led by its
-owner. So a leader that is not the owner hands over (Raft dissertation, 3.10). So does a slow or
-starved one. This module decides when, and `kvtwist.core.controller.succession` to whom.
+owner. So a leader that is not the owner hands over (Raft dissertation, 3.10). So does one that
+is slow or starved, or replays. This module decides when, and `kvtwist.core.controller.succession`
+to whom.
 
 Both wait while the leader sends a snapshot, because the next leader would begin it again. But a
 leader that cannot read its snapshot hands over, so that another replica sends it.
+
+Behind a slow link no follower catches up, so such a leader steps down, and asks for an election.
 
 Only a few groups are handed over at a time. If that fails, or the leadership comes back, the next
 attempt waits longer each time. So a node that restarts again and again does not interrupt its
@@ -15,12 +18,19 @@ partitions each time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import cycle
 from typing import Final
 
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.groups import Group
-from kvtwist.core.controller.succession import Cause, Facts, successors, too_distant
+from kvtwist.core.controller.succession import (
+    Cause,
+    Facts,
+    flapping_owners,
+    successors,
+    too_distant,
+)
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.driving.replica import Replica
 
@@ -34,16 +44,24 @@ class LeaderBalancer:
     """Decides which leaderships this node hands over.
 
     :ivar distant: the members that got no leadership in the last round because of their distance.
+    :ivar flapping: the same because they flap.
     """
 
     def __init__(self, facts: Callable[[Group, Replica], Facts], events: NodeEvents) -> None:
         self._facts = facts
         self._events = events
         self.distant: set[str] = set()
+        self.flapping: set[str] = set()
         self._rounds = 0
+        self._stepped_down: dict[Replica, tuple[int, Iterator[int]]] = {}
         self._asked: dict[int, int] = {}
         self._next_round: dict[int, int] = {}
         self._attempts: dict[int, int] = {}
+
+    @property
+    def awaits_election(self) -> bool:
+        """Whether a leader here has stepped down, and has not heard of a later term since."""
+        return any(each.raft.term == term for each, (term, _) in self._stepped_down.items())
 
     def balance(
         self,
@@ -58,6 +76,8 @@ class LeaderBalancer:
         """
         self._rounds += 1
         self.distant.clear()
+        self.flapping.clear()
+        self._ask_successors()
         handovers_left = HANDOVERS_MAX
         for group, replica in led:
             facts = self._facts(group, replica)
@@ -67,12 +87,14 @@ class LeaderBalancer:
                 continue
             if not handovers_left or self._rounds < self._next_round.get(group.id, 0):
                 continue
-            if cause != "unreadable" and replica.followers.is_copying and not is_very_slow:
+            may_stay = cause not in ("unreadable", "replay", "link") and not is_very_slow
+            if may_stay and replica.followers.is_copying:
                 continue
             if cause == "owner":
                 if group.id in busy:
                     continue
                 self.distant.update(too_distant(group, facts))
+                self.flapping.update(flapping_owners(facts))
             if self._hand_over(group, replica, facts, cause):
                 handovers_left -= cause == "owner"
                 attempt = self._attempts.get(group.id, 0)
@@ -83,15 +105,31 @@ class LeaderBalancer:
     def hand_over_all(self, led: Iterable[tuple[Group, Replica]], cause: Cause) -> None:
         """:param cause: "stopping" if this node stops (T11), "disk" if it cannot write (S2)."""
         self.distant.clear()
+        self.flapping.clear()
         for group, replica in led:
             self._hand_over(group, replica, self._facts(group, replica), cause)
 
     def _hand_over(self, group: Group, replica: Replica, facts: Facts, cause: Cause) -> bool:
-        for name, to in successors(group, facts, cause):
+        ranked = successors(group, facts, cause)
+        if ranked and cause == "link":
+            self._events.leadership_handed_over(group.id, ranked[0][0], cause)
+            self._stepped_down[replica] = replica.raft.term, cycle([to for _, to in ranked])
+            replica.step_down()
+            return True
+        for name, to in ranked:
             if replica.hand_over(to):
                 self._events.leadership_handed_over(group.id, name, cause)
                 return True
         return False
+
+    def _ask_successors(self) -> None:
+        """Ask the followers in turn, until a later term has begun. They may not notice for long
+        that their leader has stepped down: its earlier messages still arrive."""
+        for replica, (term, followers) in [*self._stepped_down.items()]:
+            if replica.stop_reason is None and replica.raft.term == term:
+                replica.ask_for_election(next(followers))
+            else:
+                del self._stepped_down[replica]
 
     def ask_for_elections(self, failed: Iterable[tuple[Group, Replica]]) -> None:
         """These leaders have stopped by an error. Called regularly, until elections have begun.
@@ -110,6 +148,10 @@ def _cause(replica: Replica, facts: Facts) -> Cause | None:
     """Why another member should lead the group; ``None`` if this one is the best."""
     if replica.followers.is_unreadable:
         return "unreadable"
+    if facts.has_slow_link:
+        return "link"
+    if facts.replays.get(facts.leader):
+        return "replay"
     if facts.leader in facts.slow:
         return "starved" if facts.is_starved else "slow"
     return None if facts.candidates[0] == facts.leader else "owner"

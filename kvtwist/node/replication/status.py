@@ -29,6 +29,7 @@ def status_page(
     first: int,
     count: int,
     stalls: Stalls,
+    ping_seconds: Callable[[str], float],
 ) -> StatusPage:
     """Describe *count* partitions by their stored ids, from *first* on. Those that share a log
     differ only in their data."""
@@ -39,7 +40,9 @@ def status_page(
     for id in ids[:count]:
         group, machine = found[id].group, found[id].machine
         if group not in described:
-            described[group] = describe(replicas[group], groups[group], is_alive, stalls)
+            described[group] = describe(
+                replicas[group], groups[group], is_alive, stalls, ping_seconds
+            )
         row = replace(described[group], key_count=machine.key_count, data_bytes=machine.data_bytes)
         rows.append(replace(row, group=id, partition=partition_of_group(id)))
     return StatusPage(rows, ids[count] if ids[count:] else 0)
@@ -95,7 +98,13 @@ def partition_figures(
     return PartitionFigures(complete, missing, key_count, waiting, applied, synced, lags)
 
 
-def describe(replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls) -> ReplicaStatus:
+def describe(
+    replica: Replica,
+    group: Group,
+    is_alive: IsAlive,
+    stalls: Stalls,
+    ping_seconds: Callable[[str], float] = lambda _: 0.0,
+) -> ReplicaStatus:
     """Describe one replica."""
     raft = replica.raft
     configuration = raft.configuration
@@ -104,7 +113,7 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls) 
             other,
             (member := group.member_of(other) or ""),
             other in configuration.voters,
-            _follower_progress(replica, other, is_alive(member), stalls),
+            _follower_progress(replica, other, is_alive(member), stalls, ping_seconds(member)),
         )
         for other in configuration.replicas
         if other != raft.replica
@@ -128,11 +137,13 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls) 
         others=others,
         stopped=str(replica.stop_reason or ""),
         stalled_ms=stalls.stalled_ms(replica, COMMIT, raft.commit_index),
+        # One that has applied all that it has stored waits for its disk or for its link instead.
+        is_replaying=replica.is_replaying and replica.applied_index < raft.log.appliable_index,
     )
 
 
 def _follower_progress(
-    replica: Replica, follower: int, is_node_alive: bool, stalls: Stalls
+    replica: Replica, follower: int, is_node_alive: bool, stalls: Stalls, ping_seconds: float
 ) -> FollowerProgress | None:
     """What *replica* knows about a follower, if it leads.
 
@@ -157,4 +168,5 @@ def _follower_progress(
         sent_bytes=transfers.sent_bytes,
         failed_snapshots=transfers.failures,
         snapshot_error=transfers.error,
+        ping_ms=round(1000 * ping_seconds),
     )

@@ -87,5 +87,7 @@ _ADDED = frozenset(
         "sent_bytes",
         "failed_snapshots",
         "snapshot_error",
+        "is_replaying",
+        "ping_ms",
     )
 )

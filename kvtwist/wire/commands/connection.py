@@ -71,9 +71,12 @@ class Hello(amp.Command):
 
 
 class Ping(amp.Command):
-    """Check that the other end answers. The answer is empty."""
+    """Check that the other end answers. The answer is empty.
 
-    arguments: ClassVar[Pairs] = []
+    * ``padding`` (optional): is ignored. Members measure their links with it.
+    """
+
+    arguments: ClassVar[Pairs] = [(b"padding", Blob(optional=True))]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = ANY_ERRORS
 

@@ -65,7 +65,7 @@ class Gossip(amp.Command):
     * ``stopped``: pairs of a group and a replica. The sender has the replica, and it cannot go on.
     * ``liveness``: messages of `kvtwist.core.swim`, in the format of
       `kvtwist.wire.codecs.swim_codec`.
-    * ``sync_ms`` and ``is_slow`` (optional): as in `Status`.
+    * ``sync_ms`` and ``is_slow`` (optional): as in `Status`. A slow link also sets ``is_slow``.
     * ``fixed_ms`` (optional): the part of ``sync_ms`` that less load would not save.
     * ``record_us`` (optional): the microseconds for each record, if reads have saturated its disk.
     * ``is_ready`` (optional): the sender would soon apply a seal.
@@ -79,6 +79,9 @@ class Gossip(amp.Command):
       index that the voter's log reaches. Small groups are left out.
     * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
       that replay must then acknowledge entries at once, as they always do if the field is missing.
+    * ``replaying`` (optional): groups in which the sender has yet to apply entries that it missed.
+    * ``link_state``, ``link_ms`` and ``link_rate`` (optional): the fields of
+      `kvtwist.core.controller.slow_links.LinkReport`.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -100,6 +103,10 @@ class Gossip(amp.Command):
         (b"record_us", Natural(optional=True)),
         (b"matches", Numbers(optional=True)),
         (b"stalled", Numbers(optional=True)),
+        (b"replaying", Numbers(optional=True)),
+        (b"link_state", amp.Unicode(optional=True)),
+        (b"link_ms", Natural(optional=True)),
+        (b"link_rate", Natural(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

@@ -32,6 +32,11 @@ _SEEN: Pairs = [
     (b"accusers", amp.ListOf(amp.Unicode())),
 ]
 _STARVED: Pairs = [(b"name", amp.Unicode()), (b"share", Natural())]
+_SLOW_LINK: Pairs = [
+    (b"name", amp.Unicode()),
+    (b"round_trip_ms", Natural()),
+    (b"bytes_per_second", Natural()),
+]
 _EXPIRING: Pairs = [(b"holder", amp.Unicode()), (b"left_seconds", Natural())]
 _CLONE: Pairs = [
     (b"name", amp.Unicode()),
@@ -113,10 +118,15 @@ class Status(amp.Command):
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
     * ``slow_record_us``: if its reads are why it ``is_slow``, the microseconds for each record.
+    * ``open_read_ms``: if a read that does not end is why, its age.
     * ``starved``: the members that get too little CPU time, each with its ``share`` of a core in
       thousandths. If the node names itself, that is why it ``is_slow``.
+    * ``slow_links``: the members that give up leadership because of their links, each with its
+      ``round_trip_ms`` to the nearest member (0 below 125), and the ``bytes_per_second`` of its
+      last probe (at most 4 MiB).
     * ``spread_bytes``: its ``--shared-log-bytes-max``.
     * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
+    * ``flapping``: the same, had they not become silent three times in the last 30 s.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
     * ``disk_unknown``: why it cannot check its files or its free space.
     * ``syncs``: how many syncs took how long, like ``durations``; only ``with_syncs``.
@@ -173,6 +183,9 @@ class Status(amp.Command):
         (b"is_disk_overloaded", amp.Boolean(optional=True)),
         (b"slow_record_us", Natural(optional=True)),
         (b"spread_bytes", Natural(optional=True)),
+        (b"flapping", amp.ListOf(amp.Unicode(), optional=True)),
+        (b"open_read_ms", Natural(optional=True)),
+        (b"slow_links", amp.AmpList(_SLOW_LINK, optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 

@@ -63,7 +63,29 @@ class SuccessionTests(SynchronousTestCase):
             found = {cause: ranking(cause, **facts) for cause in get_args(Cause)}
             self.assertEqual(found.pop("unreadable"), found["disk"])
             self.assertEqual(found.pop("starved"), found["slow"])
+            del found["replay"], found["link"]
             self.assertEqual([*found.values()], expected.split(), facts)
+
+    def test_a_replica_that_replays_is_the_last_resort(self):
+        facts = {"replays": {"a": True, "b": False}, "followers": [1, 2]}
+        found = {cause: ranking(cause, **facts) for cause in get_args(Cause)}
+        self.assertEqual(found.pop("owner"), "-")
+        self.assertEqual(found.pop("link"), "-")
+        for cause in ("slow", "starved", "replay"):
+            self.assertEqual(found.pop(cause), "b")
+        self.assertEqual({*found.values()}, {"ba"})
+        self.assertEqual(ranking("stopping", **facts, slow="b"), "ba")
+
+    def test_a_leader_that_replays_needs_a_successor_that_is_known_to_be_current(self):
+        self.assertEqual(ranking("replay"), "-")
+        self.assertEqual(ranking("replay", replays={"a": False, "b": False}, slow="a"), "ba")
+
+    def test_a_slow_link_needs_a_majority_of_successors_but_no_stable_one(self):
+        self.assertEqual(ranking("link", alive_ticks={"a": 1, "b": 1}), "ba")
+        self.assertEqual(ranking("link", slow="b"), "-")
+
+    def test_a_flapping_member_leads_only_if_it_is_needed(self):
+        self.assertEqual([ranking(each, flapping="a") for each in ("owner", "slow")], ["-", "ab"])
 
     def test_distances(self):
         for case, (to_a, to_b, is_distant) in DISTANCES.items():

@@ -30,7 +30,8 @@ class MissedEntries:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._last_index = 0  # of the last entry that was committed before it reached this log
+        self._missed_index = 0  # of the last entry that was committed before it reached this log
+        self._loaded_index = log.last_index
         self._paced_index = 0  # the same, but 0 once the leader has needed this follower
         self._noted_index = self.overdue_index = 0
         self.delayed: deque[AppendResponse] = deque()
@@ -38,11 +39,17 @@ class MissedEntries:
     def note(self, request: AppendRequest, last_index: int) -> None:
         """*request* was valid, and has arrived when the log ended at *last_index*."""
         if request.commit > last_index:
-            self._last_index = self._paced_index = request.commit
+            self._missed_index = self._paced_index = request.commit
+
+    @property
+    def last_index(self) -> int:
+        """The end of the replay. The committed entries that the log had at the start count too,
+        because the node may have restarted during a replay."""
+        return max(self._missed_index, min(self._loaded_index, self._log.commit_index))
 
     def tick(self, number: int) -> None:
         if number % REPLAY_TICKS == 0:
-            self.overdue_index, self._noted_index = self._noted_index, self._last_index
+            self.overdue_index, self._noted_index = self._noted_index, self.last_index
 
     def stop_pacing(self) -> None:
         """Delay nothing, until further entries arrive that are committed already."""

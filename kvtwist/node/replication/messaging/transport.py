@@ -198,6 +198,30 @@ class RaftTransport:
             return []
         return [*peer.control.round_trips]
 
+    def ping_seconds(self, name: str) -> float:
+        """How long pings to another member take now, on the slower of its two links."""
+        peer = self._peers.get(name)
+        return 0.0 if peer is None else max(peer.control.ping_seconds, peer.bulk.ping_seconds)
+
+    def bulk_link(self, name: str) -> Link:
+        """:raises KeyError: when *name* is no other member."""
+        return self._peers[name].bulk
+
+    def drop_unsent(self, ping_seconds_max: float) -> bool:
+        """If a ping takes longer, open all connections again, which empties the kernel's buffers.
+        Return whether it did."""
+        if not any(self.ping_seconds(name) > ping_seconds_max for name in self._peers):
+            return False
+        for peer in [*self._peers.values()]:
+            for link in (peer.control, peer.bulk):
+                link.disconnect("the link of this node is congested")
+        return True
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether this node is overloaded, or copies a huge value: see `Grace`."""
+        return self._grace.is_busy
+
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
         del self._peers[peer.member.name]

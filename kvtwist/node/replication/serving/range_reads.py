@@ -244,7 +244,10 @@ class PageReader:
         if self._waiting:
             self._begin_soon()
         self._running.append(reads)
-        reading = self._store.read_records(lambda engine: _read_pages(engine, jobs), self._count)
+        expected = round(page_count * self.records_per_page)
+        reading = self._store.read_records(
+            lambda engine: _read_pages(engine, jobs), self._count, expected
+        )
         reading.addBoth(self._ended, reads)
 
     def _count(self, results: _Results) -> int:

@@ -1,0 +1,147 @@
+"""Decides whether the network link of a leader is much slower than those of the other members.
+
+A narrow link and a bulk load look alike until another member has tried. So a leader hands over
+first, and the members compare their links afterwards::
+
+    ok --its commits wait for the link--> congested --the others report no trouble--> trial
+    trial --the other links are better--> slow
+    trial, slow --the successor is congested too, or its link is no better--> equal
+    trial, slow --its pings and probes are fast for a while--> ok
+    equal --after an hour--> ok
+
+A member gives up leadership in the states *trial* and *slow*. While one does, each member probes
+its link. While one reports *equal*, no trial begins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from math import inf
+from statistics import median_low
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from kvtwist.core.controller.slow_disks import LAG_FACTOR, SLOW_FACTOR, Hysteresis
+
+DISTANCE_MS_MAX: Final = 500
+"""A shorter round trip is distance, and no fault."""
+FAST_BYTES_PER_SECOND: Final = 4 << 20
+"""A link that carries so much is not slow. Probes measure no more."""
+CONGESTED_SECONDS: Final = 1.5
+"""Time without congestion counts half against this, because a lossy link has good moments."""
+TRIAL_AFTER_SECONDS: Final = 0.4
+"""By then the others have reported whether their round trips have become long, too."""
+BETTER_FACTOR: Final = 2
+EQUAL_SECONDS: Final = 3600.0
+
+LinkState: TypeAlias = Literal["ok", "congested", "trial", "slow", "equal"]
+
+
+class LinkReport(NamedTuple):
+    """What a member tells the others.
+
+    :ivar round_trip_ms: to the nearest member; 0 if it is too short to matter.
+    :ivar bytes_per_second: by its last probe; 0 while no member gives up leadership.
+    """
+
+    state: LinkState = "ok"
+    round_trip_ms: int = 0
+    bytes_per_second: int = 0
+
+    @property
+    def gives_up_leadership(self) -> bool:
+        return self.state in ("trial", "slow")
+
+
+class LinkSample(NamedTuple):
+    """What a node has measured since its last sample.
+
+    :ivar round_trip_ms: to the nearest member.
+    :ivar commit_ms: the longest round trip that the commits or reads of a group here wait for. Only
+        groups count whose other members have a majority.
+    :ivar committed_bytes: by the leaders here.
+    :ivar lag_ms: how late its timers have been.
+    :ivar bytes_per_second: as in `LinkReport`.
+    """
+
+    round_trip_ms: int = 0
+    commit_ms: int = 0
+    committed_bytes: int = 0
+    lag_ms: int = 0
+    bytes_per_second: int = 0
+
+
+class LinkJudge:
+    """Judges the link of this node.
+
+    :ivar report: for the other members.
+    """
+
+    def __init__(self) -> None:
+        self.report = LinkReport()
+        self._hysteresis = Hysteresis(TRIAL_AFTER_SECONDS)
+        self._measured_at = self._equal_until = -inf
+        self._congested_seconds = self._bytes_per_second = 0.0
+
+    def measured(self, now: float, own: LinkSample, others: Collection[LinkReport]) -> None:
+        """:param others: from the members that are alive. Those up to 0.9.0 report nothing."""
+        is_congested = self._note_congestion(now, own)
+        hysteresis = self._hysteresis
+        if not hysteresis.is_slow:
+            hysteresis.measured(now, is_congested and self._is_outlier(now, own, others))
+        elif _are_no_better(own, others):
+            hysteresis.reset()
+            self._equal_until = now + EQUAL_SECONDS
+        else:
+            hysteresis.measured(now, _is_fast(own))
+        state: LinkState
+        if hysteresis.is_slow:
+            state = "slow" if self.report.state == "slow" or _are_better(own, others) else "trial"
+        else:
+            state = "equal" if now < self._equal_until else "congested" if is_congested else "ok"
+        matters = SLOW_FACTOR * own.round_trip_ms >= DISTANCE_MS_MAX
+        self.report = LinkReport(state, own.round_trip_ms if matters else 0, own.bytes_per_second)
+
+    def _note_congestion(self, now: float, own: LinkSample) -> bool:
+        """Return whether the node is congested. One pause, however long, does not make it so."""
+        seconds, self._measured_at = now - self._measured_at, now
+        step = min(seconds, CONGESTED_SECONDS / 2)
+        if own.commit_ms < DISTANCE_MS_MAX + LAG_FACTOR * own.lag_ms:
+            self._congested_seconds = max(0.0, self._congested_seconds - step / 2)
+            return False
+        self._congested_seconds = min(CONGESTED_SECONDS, self._congested_seconds + step)
+        weight = step / self._congested_seconds if step else 0.0
+        rate = own.committed_bytes / seconds if seconds else 0.0
+        self._bytes_per_second += weight * (rate - self._bytes_per_second)
+        return self._congested_seconds > CONGESTED_SECONDS - step / 2
+
+    def _is_outlier(self, now: float, own: LinkSample, others: Collection[LinkReport]) -> bool:
+        """A leader sends each entry at least twice."""
+        return (
+            now >= self._equal_until
+            and 2 * self._bytes_per_second < FAST_BYTES_PER_SECOND
+            and {each.state for each in others} == {"ok"}
+            and own.commit_ms >= SLOW_FACTOR * median_low(each.round_trip_ms for each in others)
+        )
+
+
+def _is_fast(own: LinkSample) -> bool:
+    return own.round_trip_ms < DISTANCE_MS_MAX and own.bytes_per_second >= FAST_BYTES_PER_SECOND
+
+
+def _best_bytes_per_second(own: LinkSample, others: Collection[LinkReport]) -> int:
+    """Return that of the best other link; 0 until all members have probed theirs."""
+    rates = [each.bytes_per_second for each in others]
+    return max(rates, default=0) if own.bytes_per_second and all(rates) else 0
+
+
+def _are_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
+    """Call it only if not `_are_no_better`."""
+    return bool(_best_bytes_per_second(own, others)) and not _is_fast(own)
+
+
+def _are_no_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
+    if any(each.state in ("congested", "equal") for each in others):
+        return True
+    best = _best_bytes_per_second(own, others)
+    limit = min(FAST_BYTES_PER_SECOND, BETTER_FACTOR * own.bytes_per_second)
+    return 0 < best < limit and own.round_trip_ms < DISTANCE_MS_MAX

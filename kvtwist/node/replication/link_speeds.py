@@ -1,0 +1,158 @@
+"""Measures the network link of this node, for `kvtwist.core.controller.slow_links`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.core.cluster.groups import META, Group
+from kvtwist.core.controller.slow_links import (
+    DISTANCE_MS_MAX,
+    FAST_BYTES_PER_SECOND,
+    LinkJudge,
+    LinkReport,
+    LinkSample,
+)
+from kvtwist.core.raft.log import total_bytes
+from kvtwist.core.raft.quorum import majority
+from kvtwist.errors import KvtwistError, NotSent
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.messaging.transport import RaftTransport
+from kvtwist.wire.commands import Ping
+from kvtwist.wire.connection.link import Link
+
+FIRST_PROBE_BYTES: Final = 4 << 10
+PROBE_SECONDS_MAX: Final = 0.25
+"""The pings of a probe double in size, until one takes so long. So a link is soon free again."""
+PROBE_TIMEOUT_SECONDS: Final = 4.0
+PROBE_PAUSE_SECONDS: Final = 5.0
+FAST_PROBE_PAUSE_SECONDS: Final = 60.0
+"""Between the probes of a fast link that is not in doubt."""
+
+
+class LinkSpeeds:
+    """What one node knows of all links.
+
+    :param seconds: a monotonic clock.
+    """
+
+    def __init__(
+        self, transport: RaftTransport, seconds: Callable[[], float], events: NodeEvents
+    ) -> None:
+        self._transport = transport
+        self._seconds = seconds
+        self._events = events
+        self._judge = LinkJudge()
+        self._commit_indexes: dict[int, int] = {}
+        self._bytes_per_second = 0
+        self._next_probe_at = -inf
+        self._is_probing = False
+
+    @property
+    def report(self) -> LinkReport:
+        return self._judge.report
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether this node gives up leadership because of its link."""
+        return self._judge.report.gives_up_leadership
+
+    def look(
+        self,
+        alive: Mapping[str, LinkReport | None],
+        led: Iterable[tuple[Group, Replica]],
+        lag_ms: int | None,
+    ) -> None:
+        """Judge the link since the last call.
+
+        :param alive: the other members that have replicas, and are alive.
+        :param lag_ms: how late the timers have been; ``None`` if the node lacks CPU time, and so
+            cannot tell how fast its link is.
+        """
+        others = {name: each for name, each in alive.items() if each is not None}
+        trips_ms = {name: round(1000 * self._transport.ping_seconds(name)) for name in alive}
+        commit_ms, committed_bytes = self._measure_groups(
+            led if lag_ms is not None else (), trips_ms, others
+        )
+        healthy = [name for name, each in others.items() if not each.gives_up_leadership]
+        if not self.is_slow and len(healthy) == len(others):
+            self._bytes_per_second, self._next_probe_at = 0, -inf
+        elif healthy and lag_ms is not None:
+            self._probe_if_due(min(healthy, key=trips_ms.__getitem__))
+        round_trip_ms, was_slow = min(trips_ms.values(), default=0), self.is_slow
+        sample = LinkSample(
+            round_trip_ms, commit_ms, committed_bytes, lag_ms or 0, self._bytes_per_second
+        )
+        self._judge.measured(self._seconds(), sample, others.values())
+        if self.is_slow != was_slow:
+            self._events.add("link_speed", is_slow=self.is_slow, round_trip_ms=commit_ms)
+
+    def _measure_groups(
+        self,
+        led: Iterable[tuple[Group, Replica]],
+        trips_ms: Mapping[str, int],
+        others: Mapping[str, LinkReport],
+    ) -> tuple[int, int]:
+        """Return `LinkSample.commit_ms`, and the bytes that congested groups have committed."""
+        before, self._commit_indexes = self._commit_indexes, {}
+        commit_ms = committed_bytes = 0
+        for group, replica in led:
+            log = replica.raft.log
+            self._commit_indexes[group.id] = log.commit_index
+            if group.id == META or replica.raft.is_quiescent:
+                continue
+            followers = [name for name in group.members if name in trips_ms]
+            nearest_ms = min([trips_ms[name] for name in followers], default=0)
+            reporting = sum(name in others for name in followers)
+            if nearest_ms >= DISTANCE_MS_MAX and reporting >= majority(len(group.members)):
+                commit_ms = max(commit_ms, nearest_ms)
+                first = max(log.first_index, before.get(group.id, log.commit_index) + 1)
+                committed_bytes += total_bytes(log.entries(first, log.commit_index))
+        return commit_ms, committed_bytes
+
+    def _probe_if_due(self, name: str) -> None:
+        if not self._is_probing and self._seconds() >= self._next_probe_at:
+            Deferred.fromCoroutine(self._probe(self._transport.bulk_link(name)))
+
+    async def _probe(self, link: Link) -> None:
+        self._is_probing = True
+        try:
+            self._bytes_per_second = await self._measure_rate(link)
+        except NotSent:
+            return
+        finally:
+            self._is_probing = False
+        is_settled = self._bytes_per_second >= FAST_BYTES_PER_SECOND and not self.is_slow
+        pause_seconds = FAST_PROBE_PAUSE_SECONDS if is_settled else PROBE_PAUSE_SECONDS
+        self._next_probe_at = self._seconds() + pause_seconds
+
+    async def _measure_rate(self, link: Link) -> int:
+        """A late ping is repeated once, because either process may have paused."""
+        size_bytes = FIRST_PROBE_BYTES
+        while size_bytes <= FAST_BYTES_PER_SECOND * PROBE_SECONDS_MAX:
+            seconds = await self._transfer_seconds(link, size_bytes)
+            if seconds > PROBE_SECONDS_MAX:
+                seconds = min(seconds, await self._transfer_seconds(link, size_bytes))
+            if seconds > PROBE_SECONDS_MAX:
+                return max(1, round(size_bytes / seconds))
+            size_bytes *= 2
+        return FAST_BYTES_PER_SECOND
+
+    async def _transfer_seconds(self, link: Link, size_bytes: int) -> float:
+        """Return the time of a padded ping without that for the distance. TCP may need a second
+        round trip to open its window.
+
+        :raises NotSent: when there is no connection.
+        """
+        began, distance_seconds = self._seconds(), 2 * link.idle_round_trip()
+        try:
+            await link.call(Ping, {"padding": bytes(size_bytes)}, PROBE_TIMEOUT_SECONDS)
+        except NotSent:
+            raise
+        except KvtwistError:
+            return PROBE_TIMEOUT_SECONDS
+        return self._seconds() - began - distance_seconds

@@ -1,0 +1,86 @@
+"""When a leader gives up leadership because of its link."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.core.controller.slow_links import (
+    FAST_BYTES_PER_SECOND,
+    LinkJudge,
+    LinkReport,
+    LinkSample,
+)
+
+FAST, NARROW = FAST_BYTES_PER_SECOND, 50_000
+CONGESTED = LinkSample(round_trip_ms=900, commit_ms=900, committed_bytes=10_000)
+OK = LinkReport()
+
+
+def probed(bytes_per_second):
+    return [LinkReport(bytes_per_second=bytes_per_second)] * 2
+
+
+class LinkJudgeTests(SynchronousTestCase):
+    def setUp(self):
+        self.judge, self.now = LinkJudge(), 0.0
+        self.state_after(1, LinkSample())
+
+    def state_after(self, seconds, own, others=(OK, OK)):
+        for _ in range(round(2 * seconds)):
+            self.now += 0.5
+            self.judge.measured(self.now, own, others)
+        return self.judge.report.state
+
+    def begin_trial(self):
+        self.assertEqual(self.state_after(1.5, CONGESTED), "congested")
+        self.assertEqual(self.state_after(0.5, CONGESTED), "trial")
+
+    def test_what_begins_no_trial(self):
+        cases = {
+            "distance": (LinkSample(499, 499), [OK, OK]),
+            "nothing waits": (LinkSample(round_trip_ms=900), [OK, OK]),
+            "a busy reactor": (CONGESTED._replace(lag_ms=101), [OK, OK]),
+            "a link that carries much": (CONGESTED._replace(committed_bytes=FAST // 4), [OK, OK]),
+            "all are far apart": (CONGESTED, [LinkReport(round_trip_ms=226)] * 2),
+            "another is congested": (CONGESTED, [OK, LinkReport("congested")]),
+            "another has handed over": (CONGESTED, [OK, LinkReport("slow")]),
+            "the links were equal": (CONGESTED, [OK, LinkReport("equal")]),
+            "no reports": (CONGESTED, []),
+        }
+        for case, (own, others) in cases.items():
+            self.setUp()
+            self.assertIn(self.state_after(60, own, others), ("ok", "congested"), case)
+
+    def test_one_long_pause_is_no_congestion(self):
+        self.now += 30
+        self.assertEqual(self.state_after(0.5, CONGESTED), "ok")
+
+    def test_good_moments_do_not_hide_it(self):
+        for _ in range(4):
+            self.state_after(0.5, LinkSample())
+            state = self.state_after(1, CONGESTED)
+        self.assertEqual(state, "trial")
+
+    def test_it_is_blamed_only_when_all_have_probed(self):
+        self.begin_trial()
+        own = LinkSample(bytes_per_second=NARROW)
+        self.assertEqual(self.state_after(60, own, [OK, *probed(FAST)[:1]]), "trial")
+        self.assertEqual(self.state_after(3600, own, probed(FAST)), "slow")
+
+    def test_a_long_round_trip_is_slow_at_any_rate(self):
+        self.begin_trial()
+        own = LinkSample(round_trip_ms=600, bytes_per_second=FAST)
+        self.assertEqual(self.state_after(60, own, probed(NARROW)), "slow")
+
+    def test_it_leads_again_later_after_each_relapse(self):
+        repaired = LinkSample(round_trip_ms=499, bytes_per_second=FAST)
+        for seconds in (10, 20, 40):
+            self.begin_trial()
+            self.assertEqual(self.state_after(seconds, repaired, probed(FAST)), "trial")
+            self.assertEqual(self.state_after(0.5, repaired, probed(FAST)), "ok")
+
+    def test_no_second_trial_for_an_hour_if_the_others_do_no_better(self):
+        for others in (probed(2 * NARROW - 1), [OK, LinkReport("congested")]):
+            self.setUp()
+            self.begin_trial()
+            self.state_after(0.5, LinkSample(bytes_per_second=NARROW), others)
+            self.assertEqual(self.state_after(3599, CONGESTED), "equal")
+            self.assertEqual(self.state_after(2, CONGESTED), "trial")
