@@ -33,7 +33,7 @@ MODULES = {
     "node.monitoring": "read_events",
     "node.partitions": "expiry",
     "node.port": "limits memory_limit",
-    "node.replication": "heartbeats slow_reads status transport",
+    "node.replication": "heartbeats slow_links slow_reads status transport",
     "node.requests": "backup_server bulk_requests garbage leader_cache operations router",
     "node.transactions": "in_doubt",
     "processes": "attacks quick_start",

@@ -5,7 +5,7 @@ first, and the members compare their links afterwards::
 
     ok --its commits wait for the link--> congested --the others report no trouble--> trial
     trial --the other links are better--> slow
-    trial, slow --the successor is congested too, or its link is no better--> equal
+    trial, slow --another member has trouble too, or no other link is better--> equal
     trial, slow --its pings and probes are fast for a while--> ok
     equal --after an hour--> ok
 
@@ -140,8 +140,10 @@ def _are_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
 
 
 def _are_no_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
-    if any(each.state in ("congested", "equal") for each in others):
+    """Another member's trouble does not excuse a link that is measured to be much worse."""
+    best, is_near = _best_bytes_per_second(own, others), own.round_trip_ms < DISTANCE_MS_MAX
+    if best and (best >= SLOW_FACTOR * own.bytes_per_second or not is_near):
+        return False
+    if any(each.state != "ok" for each in others):
         return True
-    best = _best_bytes_per_second(own, others)
-    limit = min(FAST_BYTES_PER_SECOND, BETTER_FACTOR * own.bytes_per_second)
-    return 0 < best < limit and own.round_trip_ms < DISTANCE_MS_MAX
+    return 0 < best < BETTER_FACTOR * own.bytes_per_second and not _is_fast(own)

@@ -73,7 +73,8 @@ class Facts:
 def successors(group: Group, facts: Facts, cause: Cause) -> list[tuple[str, int]]:
     """The members that may take over, each with the id of its replica, the best first."""
     found = _eligible(group, facts, cause)
-    if cause == "link" and len(found) < majority(len(group.members)):
+    alive = [id for id in facts.followers if facts.alive_ticks.get(group.member_of(id) or "")]
+    if cause == "link" and len(alive) < majority(len(group.members)):
         return []  # they would need the vote of this leader, whose log is longer
     distant = {name for name in found if _is_distant(name, group, facts)}
 

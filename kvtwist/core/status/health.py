@@ -55,7 +55,6 @@ REPLAYS: Final = "is replaying the log after a snapshot"
 REPLAYS_MISSED: Final = "is replaying the writes that it has missed"
 CONGESTED: Final = "sends its log to the other replicas too slowly (the network is congested)"
 BEHIND_LINK: Final = "gets its entries late (the network is congested)"
-SHORT_ANSWERS: Final = "answers only short requests"
 OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
@@ -296,9 +295,7 @@ def unless_leaderless(verdict: Verdict, unheard_by: Mapping[str, Collection[str]
     ]
     if 1 + len(followers) < verdict.needed:
         return verdict
-    if leader not in statuses:
-        return replace(verdict, trouble=f"its leader {leader} {SHORT_ANSWERS}", is_led=True)
-    return replace(verdict, is_led=leader == verdict.leader)
+    return replace(verdict, is_led=leader == verdict.leader or leader not in statuses)
 
 
 # -- the replicas -----------------------------------------------------------------------------

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from kvtwist.core.status.health import (
     CONGESTED,
-    SHORT_ANSWERS,
     STALL_CAUSES,
     UNHEARD,
     ReplicaProblem,
@@ -229,7 +228,7 @@ def _reserve(verdicts: Iterable[Verdict], members: Mapping[str, str]) -> str:
 
 def _complete(verdict: Verdict) -> set[str]:
     """The members with a copy that could take part in every majority now."""
-    missing = {each.member for each in verdict.replica_problems if each.why != CONGESTED}
+    missing = {each.member for each in verdict.replica_problems}
     return {each.member for each in verdict.replicas if each.is_voter} - missing
 
 
@@ -285,16 +284,10 @@ def _despite_leader(led: Sequence[Verdict], total: int) -> tuple[str, str]:
     trouble = led[0].trouble
     count = sum(each.trouble == trouble for each in led)
     why = trouble if count == 1 else trouble.replace("its leader", "their leader", 1)
-    if not trouble.endswith(SHORT_ANSWERS):
-        return (
-            f"{_of(count, total)} cannot be read or written now: {why}.",
-            "The followers hear it.",
-        )
-    more = (
-        "The followers hear it, so they elect no other leader. Unless it is overloaded, large "
-        "packets probably get lost: check the MTU of its network."
-    )
-    return f"{_of(count, total)} cannot be checked: {why}.", more
+    more = "The followers hear that leader."
+    if not led[0].leader:  # it has told its status, but not the longer one of its replicas
+        more += " It answers only short requests: unless it is overloaded, check the MTU there."
+    return f"{_of(count, total)} cannot be read or written now: {why}.", more
 
 
 def _why_stuck(stuck: Sequence[Verdict], members: Mapping[str, str]) -> str:

@@ -155,6 +155,9 @@ class DiskSpeeds:
             return  # nothing new is known
         if now - self._saturated_at > (EQUAL_REPORT_SECONDS if any(others_us) else REPORT_SECONDS):
             self._record_us = 0
+        was_slow = judge.is_slow
         judge.measured(now, own_us, others_us, lag_ms)
+        if was_slow and not judge.is_slow and not any(others_us):
+            self._record_us = 0  # it was the only slow disk, and must not hide the next one
         self.slow_record_us = (own_us or self.slow_record_us) if judge.is_slow else 0
         self.open_read_ms = round(1000 * open_seconds) if judge.is_slow and is_overdue else 0

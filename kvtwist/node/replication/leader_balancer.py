@@ -81,7 +81,7 @@ class LeaderBalancer:
         handovers_left = HANDOVERS_MAX
         for group, replica in led:
             facts = self._facts(group, replica)
-            cause = _cause(replica, facts)
+            cause = _cause(group, replica, facts)
             if cause is None:
                 self._attempts.pop(group.id, None)
                 continue
@@ -144,13 +144,14 @@ class LeaderBalancer:
                 replica.ask_for_election(ranked[attempt % len(ranked)][1])
 
 
-def _cause(replica: Replica, facts: Facts) -> Cause | None:
+def _cause(group: Group, replica: Replica, facts: Facts) -> Cause | None:
     """Why another member should lead the group; ``None`` if this one is the best."""
     if replica.followers.is_unreadable:
         return "unreadable"
     if facts.has_slow_link:
         return "link"
-    if facts.replays.get(facts.leader):
+    # Members up to 0.9.0 are no successors for this cause, but they may be for the next ones.
+    if facts.replays.get(facts.leader) and successors(group, facts, "replay"):
         return "replay"
     if facts.leader in facts.slow:
         return "starved" if facts.is_starved else "slow"

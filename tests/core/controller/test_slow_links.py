@@ -84,3 +84,17 @@ class LinkJudgeTests(SynchronousTestCase):
             self.state_after(0.5, LinkSample(bytes_per_second=NARROW), others)
             self.assertEqual(self.state_after(3599, CONGESTED), "equal")
             self.assertEqual(self.state_after(2, CONGESTED), "trial")
+
+    def test_trials_that_begin_together_end(self):
+        self.begin_trial()
+        self.assertEqual(self.state_after(0.5, LinkSample(), [LinkReport("trial")] * 2), "equal")
+
+    def test_a_link_just_under_the_limit_of_the_probes_is_no_worse(self):
+        self.begin_trial()
+        own = LinkSample(bytes_per_second=FAST - 1)
+        self.assertEqual(self.state_after(0.5, own, probed(FAST)), "equal")
+
+    def test_a_bulk_load_at_the_successor_does_not_excuse_a_much_worse_link(self):
+        self.begin_trial()
+        others = [LinkReport("congested", 900, FAST), LinkReport("ok", 0, FAST)]
+        self.assertEqual(self.state_after(60, LinkSample(bytes_per_second=NARROW), others), "slow")

@@ -70,8 +70,7 @@ class SuccessionTests(SynchronousTestCase):
         facts = {"replays": {"a": True, "b": False}, "followers": [1, 2]}
         found = {cause: ranking(cause, **facts) for cause in get_args(Cause)}
         self.assertEqual(found.pop("owner"), "-")
-        self.assertEqual(found.pop("link"), "-")
-        for cause in ("slow", "starved", "replay"):
+        for cause in ("slow", "starved", "replay", "link"):
             self.assertEqual(found.pop(cause), "b")
         self.assertEqual({*found.values()}, {"ba"})
         self.assertEqual(ranking("stopping", **facts, slow="b"), "ba")
@@ -80,9 +79,10 @@ class SuccessionTests(SynchronousTestCase):
         self.assertEqual(ranking("replay"), "-")
         self.assertEqual(ranking("replay", replays={"a": False, "b": False}, slow="a"), "ba")
 
-    def test_a_slow_link_needs_a_majority_of_successors_but_no_stable_one(self):
+    def test_a_slow_link_needs_a_majority_of_the_others_but_no_stable_successor(self):
         self.assertEqual(ranking("link", alive_ticks={"a": 1, "b": 1}), "ba")
-        self.assertEqual(ranking("link", slow="b"), "-")
+        self.assertEqual(ranking("link", slow="b"), "a")
+        self.assertEqual(ranking("link", alive_ticks={"a": 1}), "-")
 
     def test_a_flapping_member_leads_only_if_it_is_needed(self):
         self.assertEqual([ranking(each, flapping="a") for each in ("owner", "slow")], ["-", "ab"])

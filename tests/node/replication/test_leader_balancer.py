@@ -61,6 +61,13 @@ class LeaderBalancerTests(SynchronousTestCase):
         self.looks(1, replica)
         self.assertEqual(replica.to, [1])
 
+    def test_a_leader_that_replays_beside_members_of_0_9_0_hands_over_to_the_owner(self) -> None:
+        replica, self.ticks["node-1"] = FakeReplica(), STABLE_TICKS
+        facts = replace(self.facts(self.group, replica), replays={"node-2": True})
+        self.balancer = LeaderBalancer(lambda *_: facts, self.events)
+        self.looks(1, replica)
+        self.assertEqual(replica.to, [1])
+
     def test_failed_hand_overs_become_rare(self) -> None:
         """If the owner loses the leadership again and again, the next hand-over waits longer each
         time. Each hand-over stops writes for a moment."""

@@ -187,6 +187,18 @@ class ThreeNodesTests(SlowReadsCase):
         self.offer(clients, 10, 30, self.get_or_put)
         self.assertTrue(speeds.slow_record_us)
 
+    def test_a_read_that_hung_does_not_hide_the_next_one(self):
+        client = self.connect(5.0)
+        for _ in range(2):
+            self.slow_down(slow := self.leader())
+            disk = self.cluster.disks[slow]
+            disk.record_seconds = 20
+            self.result(client.get(next(key for key in KEYS if not partition_of(key, 16))))
+            self.assertNotEqual(self.leader(), slow)
+            disk.record_seconds = 0
+            self.result(self.client.change_map("set", "leaders", f"node:node-{self.leader()}"))
+            self.cluster.run(40)
+
     def test_one_late_read_is_no_slow_disk(self):
         leader = self.leader()
         self.slow_down(leader, rate=1)
