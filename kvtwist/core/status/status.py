@@ -29,6 +29,8 @@ from kvtwist.core.status.conflicts import (
 from kvtwist.core.status.copies import cannot_catch_up, copy_notes
 from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
 from kvtwist.core.status.health import (
+    BEHIND_LINK,
+    CONGESTED,
     ReplicaHealth,
     Verdict,
     by_replica_problem,
@@ -287,10 +289,13 @@ class ClusterStatus:
         broken = broken_links(members, answers, self.partition_map.settings.durable)
         return broken, link_faults(members, answers, broken)
 
-    def _unexplained_faults(self) -> list[LinkFault]:
+    def _unexplained_faults(self, verdicts: Iterable[Verdict]) -> list[LinkFault]:
         """A slow link also loses connections, and advice about firewalls would mislead."""
-        slow = slow_links(self.by_name().values())
-        return [each for each in self._links()[1] if each.member not in slow]
+        problems = (each for verdict in verdicts for each in verdict.replica_problems)
+        slow = {each.member for each in problems if each.why in (CONGESTED, BEHIND_LINK)}
+        slow.update(slow_links(self.by_name().values()))
+        faults = self._links()[1]
+        return [each for each in faults if not (each.member in slow or slow >= {*each.others})]
 
     def verdicts(
         self, partitions: Iterable[int], lost_members: Collection[str] = ()
@@ -383,7 +388,7 @@ class ClusterStatus:
             summary = summarize_gateway(engine, trouble, slowest_seconds, warning)
             return with_overload(summary, self.overloaded())
         states = states or self.states()
-        faults = self._unexplained_faults()
+        faults = self._unexplained_faults(verdicts)
         summary = summarize(
             verdicts, states, settings.replicas, settings.durable, slowest_seconds, faults
         )
@@ -412,7 +417,7 @@ class ClusterStatus:
         if has_diverged:  # all other advice would destroy data, or be in vain
             return [*filter(None, about_security), *about_rollbacks]
         abstains = any(abstentions(self.by_name().values()))  # such a node closes its links itself
-        faults = [] if abstains else self._unexplained_faults()
+        faults = [] if abstains else self._unexplained_faults(verdicts)
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         starved = starved_members(self.by_name().values())
         links = slow_links(self.by_name().values())

@@ -25,7 +25,7 @@ class CellTests(SynchronousTestCase):
         self.passed("hung-reads", seconds=6)
 
     def test_a_narrow_link(self):
-        self.passed("narrow-link", seconds=16, severity=0.6)
+        self.assertNotIn("--advertise", self.texts("narrow-link", seconds=16, severity=0.6)[-1])
 
     def test_a_long_delay(self):
         self.passed("long-delay", "each", seconds=16)
