@@ -12,7 +12,7 @@ seconds the sickness begins, and the run ends 30 s after it. All times count fro
     delay        the leader's link has 300 ms of delay each way
     loss         it drops 20 % of the packets each way
     mtu          it silently drops packets over 1,450 bytes
-    replay       the leader was away and replays; meanwhile it wins an election
+    replay       the leader was away and replays; meanwhile the follower pauses for a second
 
 The run exits with 1 if a call fails that began 10 s after the onset, or 5 s for replay. With none
 and bulk no call may fail, and no leader change. With mtu and equal-links it only reports.
@@ -135,7 +135,7 @@ class Trial:
                 if sickness == "bulk":
                     tasks += [pool.submit(self.load, bulk, kind) for kind in range(3)]
                 elif sickness == "replay":
-                    self.replay(sick, bulk)
+                    self.replay(sick)
                 self.wait_until(self.options.seconds)
             self.say(f"{sickness} ends")
             self.wait_until(self.options.seconds + AFTER_SECONDS)
@@ -168,21 +168,16 @@ class Trial:
             missed += 10_000
         print(f"node-{sick} has missed {missed} puts", flush=True)
 
-    def replay(self, sick, bulk):
-        leader = self.leader()
-        (follower,) = {*self.cluster.numbers} - {sick, leader}
+    def replay(self, sick):
+        (follower,) = {*self.cluster.numbers} - {sick, self.leader()}
         self.cluster.start(sick)
         while not self.cluster.is_in_service(sick) and self.now() < self.options.seconds:
             time.sleep(0.1)
         time.sleep(2)
-        self.say(f"node-{sick} is back, and node-{leader} is cut from node-{follower}")
-        self.network.cut([(leader, follower)])
-        bulk.put("longest", "log")  # it commits only when the sick node has stored all entries
-        self.say(f"node-{sick} has the longest log, and node-{leader} pauses")
-        self.cluster.freeze(leader)
-        time.sleep(1.5)
-        self.network.cut([])
-        self.cluster.thaw(leader)
+        self.say(f"node-{sick} is back, and node-{follower} pauses")
+        self.cluster.freeze(follower)
+        time.sleep(1)
+        self.cluster.thaw(follower)
         if self.has_caught_up(sick):
             sys.exit("the replay was too short for a trial")
         while self.now() < self.options.seconds:

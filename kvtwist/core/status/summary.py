@@ -210,7 +210,8 @@ def _reserve(verdicts: Iterable[Verdict], members: Mapping[str, str]) -> str:
     """How many copies are left, and what follows if another node fails."""
     held = [(each, _complete(each)) for each in verdicts]
     least, most = (choose(len(names) for _, names in held) for choose in (min, max))
-    vital = {name for each, names in held if len(names) <= each.needed for name in names}
+    short = (names or each.members for each, names in held if len(names) <= each.needed)
+    vital = {name for names in short for name in names}
     working = {name for name, state in members.items() if state == UP}
     spare = working - vital
     each_write = f"Each write still has {_copies(least)}."
