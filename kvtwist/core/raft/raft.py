@@ -146,6 +146,11 @@ class Raft:
         """Whether the group is idle. Then ticks do nothing."""
         return self._state.is_quiescent
 
+    @property
+    def write_ticks(self) -> int:
+        """For how long its oldest write has been in progress; 0 if there is none."""
+        return self._state.write_ticks
+
     def progress(self) -> Mapping[int, Progress]:
         """A leader's knowledge of the other replicas; empty on other replicas. The caller must not
         change it."""

@@ -54,7 +54,7 @@ SNAPSHOT_FAILS: Final = "needs a snapshot, whose transfer keeps failing"
 REPLAYS: Final = "is replaying the log after a snapshot"
 REPLAYS_MISSED: Final = "is replaying the writes that it has missed"
 CONGESTED: Final = "sends its log to the other replicas too slowly (the network is congested)"
-BEHIND_LINK: Final = "gets its entries late (its link is congested, or it lacks CPU time)"
+BEHIND_LINK: Final = "gets its entries late"
 OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
@@ -96,6 +96,12 @@ class ReplicaHealth:
         if progress.needs_snapshot:
             return SNAPSHOT_FAILS if progress.is_snapshot_failing else NEEDS_SNAPSHOT
         return REPLAYS if progress.is_catching_up and not progress.is_stalled else ""
+
+    @property
+    def catch_up_state(self) -> str:
+        """`copy_state`, or else whether it catches up from the log."""
+        replays = self.status is not None and self.status.is_replaying and not self.absent
+        return self.copy_state or (REPLAYS_MISSED if replays else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -415,9 +421,9 @@ def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
 def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> str:
     if status.is_congested:
         return f"its commit index is stuck: its leader {leader} {CONGESTED}"
-    causes = [f"{each.member} {each.copy_state}" for each in voters if each.copy_state]
+    causes = [f"{each.member} {each.catch_up_state}" for each in voters if each.catch_up_state]
     late = [
-        each.member for each in voters if each.lag != 0 and not (each.absent or each.copy_state)
+        each.member for each in voters if each.lag != 0 and not (each.absent or each.catch_up_state)
     ]
     if late or not causes:
         stores = "store" if len(late) > 1 else "stores"
@@ -503,7 +509,7 @@ def _replica_problem(
         return ReplicaProblem(name, f"cannot write: {disks[name]}")
     if name in unlinked:
         return ReplicaProblem(name, NO_LINK)
-    if health.status is not None and health.status.is_replaying and not health.copy_state:
+    if health.catch_up_state == REPLAYS_MISSED:
         return ReplicaProblem(name, REPLAYS_MISSED)
     return None if leader is None else _progress_problem(health, leader, unreachable)
 
@@ -570,6 +576,17 @@ def by_trouble(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
     for verdict in verdicts:
         if verdict.trouble and verdict.partition is not None:
             found.setdefault(verdict.trouble, []).append(verdict.partition)
+    return found
+
+
+def late_followers(verdicts: Iterable[Verdict]) -> dict[str, int]:
+    """The milliseconds of a ping to each congested follower whose leader is not the cause."""
+    found: dict[str, int] = {}
+    for verdict in verdicts:
+        if not any(each.status and each.status.is_congested for each in verdict.replicas):
+            for each in verdict.replicas:
+                if each.progress is not None and each.progress.is_congested:
+                    found[each.member] = each.progress.ping_ms
     return found
 
 

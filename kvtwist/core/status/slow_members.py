@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from typing import Any
 
 from kvtwist.core.controller.slow_links import DISTANCE_MS_MAX, FAST_BYTES_PER_SECOND
@@ -72,6 +72,16 @@ def slow_link_notes(slow: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
             f"the link of {name} {how}: it leads again when its link has been as fast as those of "
             "the other members for a while"
         )
+
+
+def late_follower_notes(late: Mapping[str, int], explained: Container[str]) -> Iterator[str]:
+    """:param late: the milliseconds of a ping from its leader, by member."""
+    for name, ping_ms in sorted(late.items()):
+        if name not in explained:
+            yield (
+                f"pings to {name} take {duration(ping_ms / 1000)}: its link is long or congested, "
+                "or it lacks CPU time"
+            )
 
 
 def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:

@@ -29,7 +29,6 @@ from kvtwist.core.status.conflicts import (
 from kvtwist.core.status.copies import cannot_catch_up, copy_notes
 from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
 from kvtwist.core.status.health import (
-    BEHIND_LINK,
     CONGESTED,
     ReplicaHealth,
     Verdict,
@@ -37,6 +36,7 @@ from kvtwist.core.status.health import (
     by_trouble,
     judge,
     judge_in_memory,
+    late_followers,
     unless_leaderless,
     unless_out_of_reach,
 )
@@ -54,6 +54,7 @@ from kvtwist.core.status.overload import with_overload
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
 from kvtwist.core.status.slow_members import (
+    late_follower_notes,
     slow_link_notes,
     slow_links,
     slow_member_notes,
@@ -289,11 +290,11 @@ class ClusterStatus:
         broken = broken_links(members, answers, self.partition_map.settings.durable)
         return broken, link_faults(members, answers, broken)
 
-    def _unexplained_faults(self, verdicts: Iterable[Verdict]) -> list[LinkFault]:
+    def _unexplained_faults(self, verdicts: Sequence[Verdict]) -> list[LinkFault]:
         """A slow link also loses connections, and advice about firewalls would mislead."""
         problems = (each for verdict in verdicts for each in verdict.replica_problems)
-        slow = {each.member for each in problems if each.why in (CONGESTED, BEHIND_LINK)}
-        slow.update(slow_links(self.by_name().values()))
+        slow = {each.member for each in problems if each.why == CONGESTED}
+        slow.update(slow_links(self.by_name().values()), late_followers(verdicts))
         faults = self._links()[1]
         return [each for each in faults if not (each.member in slow or slow >= {*each.others})]
 
@@ -432,6 +433,7 @@ class ClusterStatus:
             *slow_member_notes(self.by_name().values()),
             *starved_member_notes(starved),
             *slow_link_notes(links),
+            *late_follower_notes(late_followers(verdicts), {*links, *starved}),
             *low_disk_notes(low_disks(self.by_name())),
             *notes(self.partition_map, stopped, groups, old_copies),
             *copy_notes(verdicts),

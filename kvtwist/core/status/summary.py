@@ -293,7 +293,7 @@ def _despite_leader(led: Sequence[Verdict], total: int) -> tuple[str, str]:
 
 def _why_stuck(stuck: Sequence[Verdict], members: Mapping[str, str]) -> str:
     voters = (each for verdict in stuck for each in verdict.replicas if each.is_voter)
-    copying = {each.member: each.copy_state for each in voters if each.copy_state}
+    copying = {each.member: each.catch_up_state for each in voters if each.catch_up_state}
     causes = [f"{name} {state}." for name, state in sorted(copying.items())]
     congested = {each.leader for each in stuck if each.trouble.endswith(CONGESTED)}
     causes += [f"{name} {CONGESTED}." for name in sorted(congested)]

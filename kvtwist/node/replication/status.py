@@ -11,11 +11,17 @@ from dataclasses import replace
 from kvtwist.core.cluster.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
+from kvtwist.core.status.replica_status import (
+    STALL_MS,
+    FollowerProgress,
+    OtherReplica,
+    ReplicaStatus,
+)
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.replication.stalls import COMMIT, Stalls
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.store import Store, StoreCondition
 
 IsAlive = Callable[[str], bool]
@@ -137,8 +143,8 @@ def describe(
         others=others,
         stopped=str(replica.stop_reason or ""),
         stalled_ms=stalls.stalled_ms(replica, COMMIT, raft.commit_index),
-        # One that has applied all that it has stored waits for its disk or for its link instead.
-        is_replaying=replica.is_replaying and replica.applied_index < raft.log.appliable_index,
+        # A replica whose sync hangs misses entries too, but that is no replay.
+        is_replaying=replica.is_replaying and raft.write_ticks * TICK_SECONDS * 1000 < STALL_MS / 2,
     )
 
 

@@ -2,12 +2,14 @@
 
 from itertools import count
 
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import ensureDeferred, gatherResults
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META
+from kvtwist.core.status.status import status_object
 from kvtwist.node.controller.gossip import MapGossip
 from kvtwist.node.replication.log import compaction
+from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk
 from tests.inside import partitions_of
@@ -265,6 +267,25 @@ class EachTests(DurableCase):
         for _ in range(5):
             self.put("small", "")
         self.assertEqual(waiting, set())
+
+    def test_status_tells_a_replay_from_a_disk_that_hangs(self):
+        def problems():
+            survey = Survey(self.client.ask)
+            self.result(ensureDeferred(survey.ask_everything(self.cluster.addresses)))
+            return str(status_object(survey)["short"])
+
+        self.begin_a_slow_replay()
+        self.cluster.run(0.5)
+        self.assertIn("is replaying", problems())
+        self.assertNotIn("hangs", problems())
+        self.cluster.disks[3].record_seconds = 0
+        self.cluster.run(10)
+        self.cluster.disks[3].slow_seconds = 1000
+        for number in range(400):  # more than may be in flight, so that it misses some
+            self.put(f"small-{number}", "")
+        self.cluster.run(5)
+        self.assertIn("hangs", problems())
+        self.assertNotIn("is replaying", problems())
 
     def test_nor_beside_a_dead_node(self):
         self.begin_a_slow_replay()

@@ -275,7 +275,7 @@ def restart_during_replay(cell):
 
 # -- the link -------------------------------------------------------------------------------------
 
-_SLOW_LINK = "the link of NODE|NODE (gets its entries late|is too far|.{0,40}falls silent again)"
+_SLOW_LINK = "the link of NODE|pings to NODE take|NODE (is too far|.{0,40}falls silent again)"
 
 
 @row(SICK, "NODE has no contact with")
