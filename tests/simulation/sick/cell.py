@@ -28,6 +28,8 @@ SAMPLE_SECONDS = 0.1
 STATUS_SECONDS = 2.5
 LOOKS_MAX = 40
 """A long run asks for the status less often."""
+STEADY_SECONDS, BURST_SECONDS, BURST_EVERY_SECONDS = 70.0, 25.0, 340.0
+"""After the first time, calls come only in bursts. Nodes forget some measurements in between."""
 
 
 class Plan(NamedTuple):
@@ -169,6 +171,9 @@ class Cell:
         if self.clock.now >= self._end:
             return
         self.clock.after(self.random.expovariate(self.row.calls_per_second), self._call, clients)
+        seconds = self.clock.now - self._onset
+        if seconds > STEADY_SECONDS and seconds % BURST_EVERY_SECONDS > BURST_SECONDS:
+            return
         client, keys = self.random.choice(clients), self.random.sample(KEYS, 2)
         value, kind = bytes(self.row.value_bytes), self.random.random()
         if kind < 0.5:
@@ -178,7 +183,7 @@ class Cell:
         else:
             call = client.transaction(*(Put(key, value) for key in keys))
         self._calls += 1
-        call.addErrback(self._failed, self.clock.now - self._onset).addErrback(self.bugs.append)
+        call.addErrback(self._failed, seconds).addErrback(self.bugs.append)
 
     def _failed(self, failure, began_seconds):
         failure.trap(KvtwistError)
