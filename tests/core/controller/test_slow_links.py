@@ -98,3 +98,8 @@ class LinkJudgeTests(SynchronousTestCase):
         self.begin_trial()
         others = [LinkReport("congested", 900, FAST), LinkReport("ok", 0, FAST)]
         self.assertEqual(self.state_after(60, LinkSample(bytes_per_second=NARROW), others), "slow")
+
+    def test_all_round_trips_have_become_long(self):
+        self.begin_trial()
+        own = LinkSample(round_trip_ms=510, bytes_per_second=FAST)
+        self.assertEqual(self.state_after(0.5, own, [LinkReport("ok", 510, FAST)] * 2), "equal")
