@@ -54,7 +54,6 @@ SNAPSHOT_FAILS: Final = "needs a snapshot, whose transfer keeps failing"
 REPLAYS: Final = "is replaying the log after a snapshot"
 REPLAYS_MISSED: Final = "is replaying the writes that it has missed"
 CONGESTED: Final = "sends its log to the other replicas too slowly (the network is congested)"
-BEHIND_LINK: Final = "gets its entries late"
 OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
@@ -538,11 +537,9 @@ def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProb
         return ReplicaProblem(name, SNAPSHOT_FAILS)
     if progress.needs_snapshot:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
-    if progress.is_congested and (progress.is_stalled or progress.is_behind):
-        return ReplicaProblem(name, BEHIND_LINK)
-    if progress.is_stalled:
+    if progress.is_stalled and not progress.is_congested:  # or its entries are still on their way
         return ReplicaProblem(name, STALLED)
-    if progress.is_behind:
+    if progress.is_behind or progress.is_stalled:
         return ReplicaProblem(name, BEHIND, lag)
     return None
 
