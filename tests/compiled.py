@@ -34,7 +34,8 @@ MODULES = {
     "node.partitions": "expiry",
     "node.port": "limits memory_limit",
     "node.replication": "heartbeats slow_links slow_reads status transport",
-    "node.requests": "backup_server bulk_requests garbage leader_cache operations router",
+    "node.requests": "backup_server bulk_requests garbage leader_cache operations recent_reads "
+    "router",
     "node.transactions": "in_doubt",
     "processes": "attacks quick_start",
     "redis": "atomicity",

@@ -38,6 +38,7 @@ ISOLATED = (
 )
 REAL_TIME = (
     "tests.chaos.test_network.",
+    "tests.client.test_direct_gets.",
     "tests.client.test_django.",
     "tests.client.test_forms.",
     "tests.client.test_frozen_time.",

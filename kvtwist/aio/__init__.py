@@ -209,8 +209,9 @@ class Client(LoopClient, _view.HasTypedViews):
         The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
     :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
         See docs/guides/production.md#timeouts.
-    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
-        without a majority, but they can be hours old.
+    :param consistency: the default for `get` and `get_many`. Recent reads are faster, and can
+        miss the writes of the last 0.4 s. Stale reads work without a majority, but they can be
+        hours old. See docs/reference/guarantees.md#recent-reads.
     :param cert: the path of a certificate from ``kvcli cert client``. The default is
         ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
         docs/operations/security.md#client-certificates.

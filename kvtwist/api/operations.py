@@ -34,10 +34,14 @@ from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.errors import TooLarge
 from kvtwist.wire.amp.arguments import INT64_MIN, NATURAL_MAX
 from kvtwist.wire.batches import check_size
-from kvtwist.wire.commands import STALE
+from kvtwist.wire.commands import RECENT, STALE
 
-Consistency: TypeAlias = Literal["linearizable", "stale"]
-CONSISTENCIES: Final[Mapping[str, int | None]] = {"linearizable": None, "stale": STALE}
+Consistency: TypeAlias = Literal["linearizable", "stale", "recent"]
+CONSISTENCIES: Final[Mapping[str, int | None]] = {
+    "linearizable": None,
+    "stale": STALE,
+    "recent": RECENT,
+}
 """What a read may see, with the value of ``consistency`` in a command."""
 
 Duration: TypeAlias = float | timedelta
@@ -332,7 +336,7 @@ def checked_ttl(seconds: Duration | None, keep_ttl: bool = False) -> int | None:
 def checked_consistency(name: Consistency) -> int | None:
     """The value of ``consistency`` in a command."""
     if name not in (*CONSISTENCIES,):  # also if it is not hashable
-        raise ValueError(f"a consistency is {' or '.join(CONSISTENCIES)}, not {name!r}")
+        raise ValueError(f"a consistency is linearizable, recent or stale, not {name!r}")
     return CONSISTENCIES[name]
 
 

@@ -13,13 +13,13 @@ of its own in each process, also after a fork.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any, Self, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import checked_bytes
-from kvtwist.blocking import calls
+from kvtwist.blocking import calls, direct_gets
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.log import thread_log
@@ -57,8 +57,9 @@ from kvtwist.client import Client as TwistedClient
 from kvtwist.client import Scan as TwistedScan
 from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
-from kvtwist.client.loop_client import Batches, LoopClient
+from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.transaction_types import BlockingTransaction
+from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.errors import KvtwistError
 from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.queues import typed as _typed_queues
@@ -195,6 +196,9 @@ class Watch(Iterator[Change]):
         self.close()
 
 
+_get_on_io_thread = blocked(TwistedClient.get)
+
+
 class Client(LoopClient, _view.HasTypedViews):
     """A blocking client of one cluster, which any number of threads can share::
 
@@ -215,8 +219,9 @@ class Client(LoopClient, _view.HasTypedViews):
         The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
     :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
         See docs/guides/production.md#timeouts.
-    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
-        without a majority, but they can be hours old.
+    :param consistency: the default for `get` and `get_many`. Recent reads are faster, and can
+        miss the writes of the last 0.4 s. Stale reads work without a majority, but they can be
+        hours old. See docs/reference/guarantees.md#recent-reads.
     :param cert: the path of a certificate from ``kvcli cert client``. The default is
         ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
         docs/operations/security.md#client-certificates.
@@ -237,7 +242,42 @@ class Client(LoopClient, _view.HasTypedViews):
 
     _log = thread_log
 
-    get = blocked(TwistedClient.get)
+    @described(TwistedClient.get)
+    def get(self, key: bytes | str, *, consistency: Consistency | None = None) -> Record | None:
+        """Return the `Record` of `key`, or ``None`` if the key does not exist.
+
+        The record has the attributes `value`, `version` and `ttl_seconds`.
+
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        if (self._consistency if consistency is None else consistency) != "recent":
+            return _get_on_io_thread(self, key, consistency=consistency)
+        return self._get_recent(
+            key, lambda view: _get_on_io_thread(view, key, consistency="recent")
+        )
+
+    def _get_recent(
+        self, key: bytes | str, fallback: Callable[[Self], Record | None]
+    ) -> Record | None:
+        """Make a ``recent`` get on this thread, or call *fallback* with a view that has the rest
+        of the time. The I/O thread does all that hooks and tests must see."""
+        made, seconds = (self._origin or self)._made, self._timeout_seconds
+        is_unobserved = self._on_call is None and (self._origin or self)._last_redirect is None
+        if not (
+            made and is_unobserved and self._redirect() is None and calls.worker.is_usable_here
+        ):
+            return fallback(self)
+        if made.is_inherited or seconds < direct_gets.TIMEOUT_SECONDS_MIN:
+            return fallback(self)
+        began = real_seconds()
+        if answered := direct_gets.get(made._kv, self._own_prefix + checked_bytes("key", key)):
+            return answered.record
+        spent_seconds = round(real_seconds() - began, 2)  # errors show the timeout
+        return fallback(
+            self.with_timeout(max(0.01, seconds - spent_seconds)) if spent_seconds else self
+        )
+
     put = blocked(TwistedClient.put)
     delete = blocked(TwistedClient.delete)
     touch = blocked(TwistedClient.touch)

@@ -105,8 +105,9 @@ class Client(Recipes, HasTypedViews):
         The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
     :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
         See docs/guides/production.md#timeouts.
-    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
-        without a majority, but they can be hours old.
+    :param consistency: the default for `get` and `get_many`. Recent reads are faster, and can
+        miss the writes of the last 0.4 s. Stale reads work without a majority, but they can be
+        hours old. See docs/reference/guarantees.md#recent-reads.
     :param cert: the path of a certificate from ``kvcli cert client``. The default is
         ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
         docs/operations/security.md#client-certificates.
@@ -212,7 +213,7 @@ class Client(Recipes, HasTypedViews):
 
         The record has the attributes `value`, `version` and `ttl_seconds`.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         if consistency is None:
@@ -447,7 +448,7 @@ class Client(Recipes, HasTypedViews):
     ) -> Deferred[Any]:
         """Return the value of `key` decoded as JSON, or `default` if the key does not exist.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises ValueError: if the value is not JSON.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
@@ -521,7 +522,7 @@ class Client(Recipes, HasTypedViews):
 
         The dictionary has the `keys` as you passed them. The read is not atomic.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises ManyFailed: if some keys fail. The error has the results of the others.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """

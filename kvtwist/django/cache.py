@@ -17,7 +17,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, checked_seconds
-from kvtwist.blocking import Client, Condition, Increment, Record
+from kvtwist.blocking import Client, Condition, Consistency, Increment, Record
 from kvtwist.django.cache_values import MISSING, decode, encode, is_entry, is_int64
 from kvtwist.django.circuit_breaker import OUTAGE_ERRORS, CircuitBreaker
 from kvtwist.django.clients import shared_client
@@ -39,6 +39,9 @@ CULLING_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 """Django's, and without effect here: entries only expire."""
 
 _must_raise = ContextVar("kvtwist_must_raise", default=False)
+"""Suspends ``IGNORE_EXCEPTIONS``, for methods that read and set in order to invalidate."""
+_must_be_current = ContextVar("kvtwist_must_be_current", default=False)
+"""Suspends ``CONSISTENCY``."""
 
 
 class KvtwistCache(BaseCache):  # type: ignore[misc]
@@ -48,6 +51,9 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
 
     With the option ``IGNORE_EXCEPTIONS``, reads miss and sets are skipped during an outage. All
     other methods raise, because their callers rely on the effect.
+
+    With ``"CONSISTENCY": "recent"``, `get`, `get_many`, `has_key` and the first read of
+    `get_or_set` are recent reads. All other reads decide about a write, and stay linearizable.
     """
 
     def __init__(self, location: str | Iterable[str], params: Mapping[str, Any]) -> None:
@@ -57,6 +63,12 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         ignores = options.pop("IGNORE_EXCEPTIONS", False)
         if ignores not in (True, False, None):
             raise ImproperlyConfigured(f"IGNORE_EXCEPTIONS is True or False, not {ignores!r}")
+        consistency = options.pop("CONSISTENCY", "linearizable")
+        if consistency not in ("linearizable", "recent"):
+            raise ImproperlyConfigured(
+                f'CONSISTENCY is "linearizable" or "recent", not {consistency!r}'
+            )
+        self._is_recent = consistency == "recent"
         self._kv = shared_client(**options | ({"peers": location} if location else {}))
         # Quoted, so that no namespace begins with another one, or has a hash tag.
         self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
@@ -65,6 +77,10 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
     @property
     def _ignored(self) -> tuple[type[KvtwistError], ...]:
         return OUTAGE_ERRORS if self._ignores and not _must_raise.get() else ()
+
+    @property
+    def _consistency(self) -> Consistency | None:
+        return "recent" if self._is_recent and not _must_be_current.get() else None
 
     @property
     def _guarded(self) -> Client | CircuitBreaker:
@@ -113,7 +129,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             return added
         with suppress(*self._ignored):
             self.add(key, value, timeout=timeout, version=version)
-        return self.get(key, value, version=version)
+        with _set(_must_be_current):
+            return self.get(key, value, version=version)
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -126,7 +143,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             return added
         with suppress(*self._ignored):
             await self.aadd(key, value, timeout=timeout, version=version)
-        return await self.aget(key, value, version=version)
+        with _set(_must_be_current):
+            return await self.aget(key, value, version=version)
 
     def _add_without_read(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
         """Add an entry, and return what a read would give; `MISSING` if Django's way must run."""
@@ -176,18 +194,18 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         raise ValueError(f"Key '{key}' not found")
 
     def incr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        with _raising():
+        with _set(_must_raise), _set(_must_be_current):
             return super().incr_version(key, delta, version)
 
     async def aincr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        with _raising():
+        with _set(_must_raise), _set(_must_be_current):
             return await super().aincr_version(key, delta, version)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
         records: Mapping[Any, Record | None] = {}
         try:
-            records = self._guarded.get_many(names.values())
+            records = self._guarded.get_many(names.values(), consistency=self._consistency)
         except ManyFailed as failed:
             if not all(isinstance(error, self._ignored) for error in failed.errors.values()):
                 raise
@@ -259,7 +277,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
 
     def _record(self, stored: bytes) -> Record | None:
         try:
-            return self._guarded.get(stored)
+            return self._guarded.get(stored, consistency=self._consistency)
         except self._ignored:
             return None
 
@@ -274,13 +292,13 @@ _ORIGINALS: Final = [(name, getattr(KvtwistCache, name)) for name in ("get", "ad
 
 
 @contextmanager
-def _raising() -> Generator[None]:
-    """Suspend ``IGNORE_EXCEPTIONS``, for methods that read and set in order to invalidate."""
-    token = _must_raise.set(True)
+def _set(flag: ContextVar[bool]) -> Generator[None]:
+    """Suspend an option of the cache, also in the methods that Django or a subclass calls."""
+    token = flag.set(True)
     try:
         yield
     finally:
-        _must_raise.reset(token)
+        flag.reset(token)
 
 
 def _value(key: bytes, record: Record | None) -> Any:

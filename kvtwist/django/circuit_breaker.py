@@ -9,7 +9,8 @@ An overloaded node admits some probes, but few calls. So a partition that fails 
 outage, although its probe has succeeded, is *held down* for a growing time. If several have
 lately, all are.
 
-All this runs on the client's thread, so it needs no lock.
+All this runs on the client's thread, so it needs no lock. Only while there is no outage, a recent
+get may be answered before it gets there.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from twisted.internet.defer import Deferred
 
 from kvtwist import blocking
 from kvtwist.blocking.calls import blocked
-from kvtwist.client import Client, Record
+from kvtwist.client import Client, Consistency, Record
 from kvtwist.errors import (
     DiskFull,
     KvtwistError,
@@ -33,6 +34,7 @@ from kvtwist.errors import (
     Overloaded,
     Unavailable,
 )
+from kvtwist.forks import after_fork
 from kvtwist.kv.sending.links import Links, log_if_bug
 
 OUTAGE_ERRORS: Final = (Unavailable, OutcomeUnknown, Overloaded, DiskFull)
@@ -50,6 +52,7 @@ _Result = TypeVar("_Result")
 
 _outages: dict[tuple[Links, bytes], _Outage] = {}
 """By connections and prefix. So a forked process, or the next test, begins without an outage."""
+after_fork(_outages.clear)
 
 
 class _Outage:
@@ -209,11 +212,21 @@ class CircuitBreaker:
         self._kv = kv
         self._namespace = namespace
 
-    def get(self, key: bytes) -> Record | None:
-        return self._call([key], False, lambda kv, _: kv.get(key))
+    def get(self, key: bytes, *, consistency: Consistency | None = None) -> Record | None:
+        def guarded_get(client: blocking.Client) -> Record | None:
+            breaker = CircuitBreaker(client, self._namespace)
+            return breaker._call([key], False, lambda kv, _: kv.get(key, consistency=consistency))
 
-    def get_many(self, keys: Iterable[bytes]) -> dict[bytes, Record | None]:
-        return self._call([*keys], False, lambda kv, some: kv.get_many(some))
+        if consistency == "recent" and not _outages:
+            return self._kv._get_recent(key, guarded_get)
+        return guarded_get(self._kv)
+
+    def get_many(
+        self, keys: Iterable[bytes], *, consistency: Consistency | None = None
+    ) -> dict[bytes, Record | None]:
+        return self._call(
+            [*keys], False, lambda kv, some: kv.get_many(some, consistency=consistency)
+        )
 
     def put(self, key: bytes, value: bytes, *, ttl_seconds: float | None) -> int:
         return self._call([key], True, lambda kv, _: kv.put(key, value, ttl_seconds=ttl_seconds))

@@ -48,7 +48,7 @@ def shared_client(**overrides: Any) -> Client:
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(
                 f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"
-                ", and IGNORE_EXCEPTIONS in the OPTIONS of a cache"
+                ", and IGNORE_EXCEPTIONS and CONSISTENCY in the OPTIONS of a cache"
             )
         try:
             _clients.setdefault(name, _BackendClient(**options))  # another thread may be faster

@@ -40,6 +40,7 @@ _MIXES: dict[bytes, tuple[Kind, ...]] = {
 }
 """The operations on a key, by the first part of its name."""
 _VISITS_SHARE = 0.3
+_RECENT_SHARE, _RECENT_SECONDS = 0.3, 0.4
 _MANY_KEYS = 8
 _MANY_SECONDS = 1.0
 
@@ -172,6 +173,10 @@ class Worker:
         lane += "v" if is_visit else ""
         try:
             match kind:
+                case Kind.GET if not is_visit and self._random.random() < _RECENT_SHARE:
+                    # It is linearizable, if it counts as begun so much earlier.
+                    ticket = begin(f"{lane}r", kind, key, at=at - _RECENT_SECONDS)
+                    self._read(ticket, key, await self._client.get(key, consistency="recent"))
                 case Kind.GET:
                     ticket = begin(lane, kind, key, at=at)
                     self._read(ticket, key, await client.get(key))

@@ -21,10 +21,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpResponse
 from django.test import RequestFactory, override_settings
 
+from kvtwist.blocking import direct_gets
 from kvtwist.django import clients
 from kvtwist.django.cache import KvtwistCache
 from kvtwist.django.sessions import SessionStore
 from kvtwist.errors import ManyFailed, TooLarge, Unavailable
+from kvtwist.kv.kv import KV
+from kvtwist.wire.commands import RECENT
+from tests.client.test_direct_gets import DirectHelpers
 from tests.client.test_lifetime import ProgramCase
 from tests.processes.nodes import free_ports
 
@@ -57,6 +61,70 @@ class DjangoCase(ProgramCase):
         self.enterContext(mock.patch.dict(clients._clients))
         self.kv = clients.shared_client()
         self.addCleanup(self.kv.close)
+
+
+class RecentCacheTests(DirectHelpers, DjangoCase):
+    def reads(self, call, **options):
+        """Return the consistency of each read of a cache with the option."""
+        cache, found = KvtwistCache("", {"OPTIONS": {"CONSISTENCY": "recent", **options}}), []
+        cache.clear()
+        cache.set("there", 1.5)
+
+        def noting(read):
+            def noted(kv, keys, consistency=None):
+                found.append("recent" if consistency == RECENT else "linearizable")
+                return read(kv, keys, consistency)
+
+            return noted
+
+        with (
+            mock.patch.object(KV, "get", noting(KV.get)),
+            mock.patch.object(KV, "get_many", noting(KV.get_many)),
+            mock.patch.object(direct_gets, "GETS_BEFORE_DIAL", 1000),
+        ):
+            self.assertNotIsInstance(outcome(call, cache), type)
+        return found
+
+    def test_which_reads_are_recent(self):
+        def lose_race(cache):
+            cache.set("new", "theirs")
+            return "ours"
+
+        first, others = ["recent"], ["linearizable"]
+        for ignores in (False, True):
+            for wanted, call in (
+                (first, lambda cache: cache.get("there")),
+                (first, lambda cache: cache.aget("there")),
+                (first, lambda cache: cache.get_many(["there", "new"])),
+                (first, lambda cache: cache.has_key("there")),
+                (first + 2 * others, lambda c: c.get_or_set("new", lambda: lose_race(c))),
+                (first + 2 * others, lambda c: c.aget_or_set("new", lambda: lose_race(c))),
+                (others, lambda cache: cache.add("new", 1)),
+                (others, lambda cache: cache.incr("there")),
+                (others, lambda cache: cache.incr_version("there")),
+                (others, lambda cache: cache.aincr_version("there")),
+                (others, lambda _: KvtwistCache("", {}).get("there")),
+                (others, lambda _: SessionStore("a" * 32).load()),
+            ):
+                self.assertEqual(self.reads(call, IGNORE_EXCEPTIONS=ignores), wanted)
+
+    def test_a_lone_get_needs_no_other_thread(self):
+        for ignores in (False, True):
+            options = {"CONSISTENCY": "recent", "IGNORE_EXCEPTIONS": ignores}
+            cache = KvtwistCache("", {"OPTIONS": options})
+            cache.set("key", 1)
+            self.until(lambda cache=cache: self.handed_over(lambda: cache.get("key")) == (1, False))
+
+    def test_it_shares_the_client(self):
+        self.assertIs(KvtwistCache("", {"OPTIONS": {"CONSISTENCY": "recent"}})._kv, self.kv)
+
+    def test_what_is_refused(self):
+        for options in ({"CONSISTENCY": "stale"}, {"CONSISTENCY": []}, {"consistency": "recent"}):
+            error = self.assertRaises(ImproperlyConfigured, KvtwistCache, "", {"OPTIONS": options})
+            self.assertIn("CONSISTENCY", str(error))
+        for name in ("consistency", "CONSISTENCY"):
+            with override_settings(KVTWIST={"peers": self.node.peers, name: "recent"}):
+                self.assertRaises(ImproperlyConfigured, clients.shared_client)
 
 
 class CacheTests(DjangoCase):

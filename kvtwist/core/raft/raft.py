@@ -163,6 +163,14 @@ class Raft:
         leading = self._state.leading
         return 0 if leading is None else leading.uncommitted_bytes
 
+    @property
+    def tenure(self) -> tuple[int, int] | None:
+        """Its term and the index of its configuration, if it leads and is not handing over."""
+        state = self._state
+        if state.leading is None or state.leading.transfer_to != NO_REPLICA:
+            return None
+        return state.term, state.log.configuration_index
+
     def has_caught_up(self, replica: int) -> bool:
         """Whether *replica* has all entries that this leader had one to two election timeouts ago.
         Always false if this replica does not lead."""

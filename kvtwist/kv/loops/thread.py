@@ -58,6 +58,12 @@ class LoopThread:
         notice_fork()
         return self._is_inherited
 
+    @property
+    def is_usable_here(self) -> bool:
+        """Whether `call` would hand a call from this thread over, and not refuse it."""
+        is_gone = self.is_inherited or self._has_ended or sys.is_finalizing()
+        return not is_gone and threading.get_ident() != self._number
+
     def forked(self) -> None:
         self._is_inherited = True
 

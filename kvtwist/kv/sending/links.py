@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
+from ssl import SSLContext
 from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
 
@@ -182,6 +183,10 @@ class Links:
     def _make_route(self, link: Link, member: str = "") -> Route:
         detour = Detour(self._reactor, link, self._relays, self._make_tunnel)
         return Route(self._reactor, link, detour, member)
+
+    def tls_context(self) -> SSLContext | None:
+        """Return that of new connections; ``None`` if the client has no certificate."""
+        return self._tls.credentials().dialling if self._tls else None
 
     def readable_prefixes(self) -> tuple[bytes, ...]:
         """By the client's certificate."""

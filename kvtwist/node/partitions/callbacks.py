@@ -36,6 +36,10 @@ class SubmittedRequest(Protocol):
         """Whether any voter may answer it, with what it has applied."""
 
     @property
+    def is_recent(self) -> bool:
+        """Whether a leader that was confirmed lately may answer it at once."""
+
+    @property
     def key(self) -> bytes: ...
 
     @property

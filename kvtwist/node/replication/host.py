@@ -50,6 +50,7 @@ from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import StoreCondition
+from kvtwist.wire.clock import lease_clock
 from kvtwist.wire.connection.connection import Connection, Responder
 from kvtwist.wire.connection.write_batch import WriteBatch
 
@@ -611,6 +612,7 @@ class ReplicaHost:
             self._snapshot_sender.request,
             self._held_logs,
             partial(self._refusal, id),
+            lease_clock(self._reactor),
         )
         if id != META:
             replica.applier.on_new_write = self._witness.served

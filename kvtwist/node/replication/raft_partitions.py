@@ -125,7 +125,10 @@ class RaftPartitions:
         """
         replica = self.leading_replica(number, request.is_stale)
         if request.is_read:
-            error = replica.submit_read(request)
+            is_recent = request.is_recent
+            error = (
+                replica.submit_recent_read(request) if is_recent else replica.submit_read(request)
+            )
         else:
             if self._store.condition is not _OPEN:
                 raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")

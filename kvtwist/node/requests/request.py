@@ -36,7 +36,7 @@ from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.requests.range_holds import RangeHolds, held_error
 from kvtwist.wire.amp.boxes import VALUE_BYTES_MAX
 from kvtwist.wire.codecs.fast_codec import NOT_FOUND, expiring_answer, get_answer, put_answer
-from kvtwist.wire.commands import STALE, WRITES, Get, Put, Touch
+from kvtwist.wire.commands import RECENT, STALE, WRITES, Get, Put, Touch
 from kvtwist.wire.connection.connection import Arguments, PendingRequest
 
 _WRITE_ID_BYTES: Final = 24
@@ -118,6 +118,10 @@ class DataRequest(PendingRequest):
         self.retry_loop: Deferred[None] | None = None
         self.is_proposed = False
         self.retry: DataRequest | None = None
+
+    @property
+    def is_recent(self) -> bool:
+        return self.is_read and bool(self.arguments["consistency"] == RECENT)
 
     @property
     def write_id(self) -> tuple[int, bytes] | None:

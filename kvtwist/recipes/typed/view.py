@@ -108,7 +108,7 @@ class TypedView(Generic[F, T]):
     def get(self, key: str, *, consistency: Consistency | None = None) -> Awaitable[T | None]:
         """Return the object under `key`, or ``None`` if the key does not exist.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises InvalidValue: if a stored value does not fit the type.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
@@ -121,7 +121,7 @@ class TypedView(Generic[F, T]):
     ) -> Awaitable[TypedItem[T] | None]:
         """Return the object under `key` with its version and TTL, or ``None`` if there is none.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises InvalidValue: if a stored value does not fit the type.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
@@ -134,7 +134,7 @@ class TypedView(Generic[F, T]):
     ) -> Awaitable[dict[str, T | None]]:
         """Return the object, or ``None``, for each of the `keys`. The read is not atomic.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
         :raises InvalidValue: if a stored value does not fit the type.
         :raises ManyFailed: if some keys fail. The error has the results of the others.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.

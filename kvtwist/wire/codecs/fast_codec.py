@@ -22,7 +22,7 @@ from struct import Struct
 from typing import Any, Final, TypeAlias
 
 from kvtwist.wire.amp.boxes import ANSWER, ASK, COMMAND, VALUE_BYTES_MAX
-from kvtwist.wire.commands import STALE, Get, Put, RaftMessages
+from kvtwist.wire.commands import RECENT, STALE, Get, Put, RaftMessages
 from kvtwist.wire.request_id import REQUEST_ID_BYTES
 
 PAIRS_MAX: Final = 7
@@ -70,7 +70,11 @@ _VALUE: Final = _name(b"value")
 _REQUEST_ID: Final = _name(b"request_id") + bytes((0, REQUEST_ID_BYTES))
 _END: Final = b"\0\0"
 _size: Final = Struct(">H").pack
-_STALE_AND_END: Final = _name(b"consistency") + _name(b"%d" % STALE) + _END
+_CONSISTENCY_AND_END: Final = {
+    each: _name(b"consistency") + _name(b"%d" % each) + _END for each in (STALE, RECENT)
+}
+_CONSISTENCIES: Final = {pair: each for each, pair in _CONSISTENCY_AND_END.items()}
+_CONSISTENCY_BYTES: Final = len(_CONSISTENCY_AND_END[STALE])
 _RAFT: Final = _name(COMMAND) + _name(RAFT) + _name(b"cluster") + bytes((0, CLUSTER_ID_BYTES))
 _MESSAGES: Final = _name(b"messages")
 _WILLING: Final = _name(b"willing") + _name(b"True")
@@ -115,7 +119,7 @@ def write_request(name: bytes, tag: bytes, arguments: Mapping[str, Any]) -> byte
     consistency = None
     if name == GET:
         consistency = arguments.get("consistency")
-        if consistency not in (None, STALE):
+        if consistency not in (None, STALE, RECENT):
             return None
     else:
         value, request_id = arguments["value"], arguments.get("request_id")
@@ -132,7 +136,7 @@ def write_request(name: bytes, tag: bytes, arguments: Mapping[str, Any]) -> byte
     if ttl_ms is not None:
         pieces[-1] = _ttl_and_end(ttl_ms)
     elif consistency is not None:
-        pieces[-1] = _STALE_AND_END
+        pieces[-1] = _CONSISTENCY_AND_END[consistency]
     return b"".join(pieces)
 
 
@@ -197,10 +201,11 @@ def _read_ttl(stream: bytes, at: int) -> tuple[int, int] | None:
     return int(digits), digits_end
 
 
-def _read_stale(stream: bytes, at: int) -> tuple[int, int] | None:
-    """The same for the ``consistency`` of a stale read."""
-    end = at + len(_STALE_AND_END)
-    return (STALE, end - 2) if stream[at:end] == _STALE_AND_END else None
+def _read_consistency(stream: bytes, at: int) -> tuple[int, int] | None:
+    """The same for the ``consistency`` of a read."""
+    end = at + _CONSISTENCY_BYTES
+    consistency = _CONSISTENCIES.get(stream[at:end])
+    return None if consistency is None else (consistency, end - 2)
 
 
 # -- the end that answers -------------------------------------------------------------------------
@@ -230,7 +235,7 @@ def read_request(stream: bytes, at: int) -> Request | None:
         digits_at = value_end + _TO_TIMEOUT
         end = digits_end = digits_at + stream[digits_at - 1]
         if stream[end] or stream[end + 1]:
-            pair = (_read_stale if value is None else _read_ttl)(stream, end)
+            pair = (_read_consistency if value is None else _read_ttl)(stream, end)
             if pair is None:
                 return None
             last, end = pair

@@ -24,8 +24,10 @@ next request there.
 
 **Stale reads.** Reads can have a ``consistency``. Without it, or with 0, a read is linearizable:
 it sees every write that was answered before. With 1 it is stale: any voter of the partition answers
-with what it has applied, also without a majority. A node that does not know the number reads
-linearizably. If the answer to a stale read has a ``leader``, this is the member that has answered.
+with what it has applied, also without a majority. With 2 it is recent: a leader answers at once
+if a majority has confirmed a round that began in the last 0.4 s. A node that does not know the
+number reads linearizably. If the answer to a stale read has a ``leader``, this is the member that
+has answered.
 
 **Time to live.** Writes can have a ``ttl_ms``. After this time the key does not exist any more.
 Without it, or with 0, the key stays for ever. 2^63 - 1 means that the key expires when it would
@@ -81,6 +83,7 @@ from kvtwist.wire.commands.backup import (
 )
 from kvtwist.wire.commands.client_keys import (
     ANSWER_BYTES_MAX,
+    RECENT,
     STALE,
     AddMany,
     Batch,
@@ -143,6 +146,7 @@ __all__ = [
     "DESCRIPTIONS_MAX",
     "NEEDS",
     "PROTOCOL_VERSION",
+    "RECENT",
     "REQUEST_TIMEOUT_MS",
     "REQUEST_TIMEOUT_MS_MAX",
     "STALE",

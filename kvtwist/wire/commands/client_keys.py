@@ -57,6 +57,8 @@ ANSWER_BYTES_MAX = 1 << 20
 """Limit for the values in an answer to `GetMany`. The first value may be longer."""
 STALE = 1
 """The ``consistency`` of a stale read."""
+RECENT = 2
+"""The ``consistency`` of a recent read. `Watch` must not have it: it would be stale."""
 
 _KEY: Pair = (b"key", Blob())
 _VALUE: Pair = (b"value", Blob())

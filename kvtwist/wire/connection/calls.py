@@ -80,6 +80,11 @@ class CallsInFlight:
         self._is_closed = False
         self._unsent: set[bytes] = set()
 
+    @property
+    def has_prompt_calls(self) -> bool:
+        """Whether a request is in flight that is no long poll. Any thread may ask."""
+        return len(self._calls) > self._calls_max - self._limit
+
     def begin(self, call: Call, arguments: Mapping[str, Any]) -> bytes | Parts | None:
         """Register *call* and return the bytes of its request.
 

@@ -41,6 +41,9 @@ _EXPIRING = 0.06
 """The share of requests to the key that expires."""
 _STALE = 0.2
 """The share of reads that are stale."""
+_RECENT = 0.3
+"""The share of reads that are recent. The history has them as stale ones, and
+`tests.simulation.nodes.recent_reads` checks how old they are."""
 PAIR = (b"{pair}:left", b"{pair}:right")
 EXPIRING = b"expiring"
 TTL_SECONDS_MAX = 1.0
@@ -160,7 +163,7 @@ class ClientProcess:
         match kind:
             case Kind.GET:
                 how = self._consistency()
-                ticket = self._begin(lane, kind, key, is_stale=how == "stale")
+                ticket = self._begin(lane, kind, key, is_stale=how != "linearizable")
                 done = client.get(key, consistency=how).addCallback(self._got, ticket, key)
             case Kind.PUT:
                 ticket = self._begin(lane, kind, key, value=value)
@@ -178,7 +181,8 @@ class ClientProcess:
         return done.addErrback(self._failed, ticket, key)
 
     def _consistency(self) -> Consistency:
-        return "stale" if self._random.random() < _STALE else "linearizable"
+        drawn = self._random.random()
+        return "stale" if drawn < _STALE else "recent" if drawn > 1 - _RECENT else "linearizable"
 
     def _got(self, record: Any, ticket: int, key: bytes) -> None:
         version = ABSENT if record is None else record.version
@@ -300,7 +304,7 @@ class ClientProcess:
         drawn = self._random.random()
         if drawn < 0.5:
             how = self._consistency()
-            is_stale = how == "stale"
+            is_stale = how != "linearizable"
             tickets = {
                 key: self._begin(lanes[key], Kind.GET, key, is_stale=is_stale) for key in some
             }

@@ -46,6 +46,7 @@ from tests.simulation.nodes.ledger import (
     state_of,
 )
 from tests.simulation.nodes.membership import MemberRules
+from tests.simulation.nodes.recent_reads import RecentReads
 
 DIGEST_EVERY = 8
 """The whole state is hashed at each multiple of this index."""
@@ -87,6 +88,7 @@ class Inspector:
         self._held: dict[tuple[str, int], int | None] = {}
         self.members = MemberRules(trace.clock, ledger, self.wrong)
         self.layouts = LayoutRules(ledger, self.wrong)
+        self.recent_reads = RecentReads(self)
         self.topology: Topology | None = None
         self.committed: Topology | None = None
         self.on_step: Callable[[str, str], None] = lambda name, step: None
@@ -489,6 +491,7 @@ class Inspector:
         """
         name, group = self._names[replica], self.ledger.group_of(replica)
         for partition, before in zip(replica.partitions, revisions, strict=True):
+            self.recent_reads.applied(partition)
             revision, highest = partition.revision, self._highest_revisions
             highest[partition.number] = max(revision, highest.get(partition.number, 0))
             for version in range(before + 1, revision + 1):

@@ -103,6 +103,9 @@ class Simulation:
         ]
         self.ledger = Ledger({each.name: each.disk for each in self.machines})
         self.inspector = Inspector(self.ledger, self.trace)
+        self.inspector.recent_reads.clock_rate = lambda name: next(
+            each._clock_rate for each in self.machines if each.name == name
+        )
         self.history = History(self.clock, self.trace)
         self.history.acknowledged = self.inspector.acknowledged
         self.keys = keys_of(plan)

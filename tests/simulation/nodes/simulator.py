@@ -14,6 +14,7 @@ MINIMUM_PER_RUN = {
     "cached ranges compared after a write": 1.0,
     "locks": 1.0,
     "stale reads answered": 3.0,
+    "recent reads without a round": 3.0,
     "watch: changes": 50.0,
     "watch: compacted": 0.3,
     "watch: unavailable": 0.1,

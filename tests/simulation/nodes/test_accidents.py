@@ -30,6 +30,12 @@ class AccidentTests(RunCase):
         runs = (self.counts(seed, "double_fault", partitions=1) for seed in range(10))
         self.assertTrue(any(each["runs that end with salvage"] for each in runs))
 
+    def test_recent_reads_at_frozen_leaders(self):
+        """A window that never ends passes about every second seed."""
+        plan = {"faults": ("leader_freeze",), "partitions": 1, "chaos_seconds": 6.0}
+        runs = [self.counts_of(Plan(seed, **plan)) for seed in (2, 0, 4)]
+        self.assertTrue(any(each["recent reads at a replaced leader"] for each in runs))
+
     def test_full_disk(self):
         counts = self.counts(0, "disk_stays_full", nodes=4, chaos_seconds=4.0)
         self.assertEqual(counts["fault: left with a full disk"], 1)

@@ -104,6 +104,9 @@ FOUND_BY = {
     "recent_outlives_a_snapshot": (
         "node.snapshots.test_snapshots.CatchUpTests.test_records_in_memory"
     ),
+    "read_window_never_ends": (
+        "simulation.nodes.test_accidents.AccidentTests.test_recent_reads_at_frozen_leaders"
+    ),
     "refused_batch_is_not_done": (
         "simulation.nodes.test_accidents.AccidentTests.test_lone_replicas_on_disks_that_fill"
     ),

@@ -48,6 +48,7 @@ def watched(inspector: Inspector) -> Iterator[None]:
         _watch_messages(patch, inspector)
         _watch_applying(patch, inspector)
         _watch_reads(patch, inspector)
+        inspector.recent_reads.watch(patch)
         _watch_verdicts(patch, inspector)
         watch_proposals(patch, inspector)
         yield

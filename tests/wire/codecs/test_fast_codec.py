@@ -23,7 +23,7 @@ from kvtwist.wire.amp.boxes import (
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.codecs.fast_codec import CLUSTER_ID_BYTES
-from kvtwist.wire.commands import STALE, Get, Put, RaftMessages
+from kvtwist.wire.commands import RECENT, STALE, Get, Put, RaftMessages
 from kvtwist.wire.request_id import REQUEST_ID_BYTES
 from tests.wire.boxes import answer_box, request_box
 from tests.wire.loopback import WIDE_OPEN
@@ -175,7 +175,7 @@ class WritingTests(SynchronousTestCase):
         wanted |= {"timeout_ms": timeout_ms, "ttl_ms": ttl_ms, "consistency": consistency}
         for command in (Get, Put):
             data = fast_codec.write_request(command.commandName, tag, wanted)
-            is_rare = command is Get and consistency not in (None, STALE)
+            is_rare = command is Get and consistency not in (None, STALE, RECENT)
             self.assertEqual(data is None, timeout_ms == 0 or is_rare)
             if data is not None:
                 self.assertEqual(data, request_box(command, tag, wanted))

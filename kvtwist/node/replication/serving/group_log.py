@@ -63,6 +63,7 @@ class GroupLog:
         generation: int,
         on_change: Callable[[], None],
         refusal: Refusal,
+        lease_seconds: Callable[[], float],
     ) -> None:
         self.partition_count = partition_count
         self.raft = raft
@@ -72,7 +73,7 @@ class GroupLog:
         self.proposals = Proposals(group, raft)
         self.backlog = Backlog()
         self.large_writes = LargeWrites(group, raft)
-        self.rounds = ReadRounds(group, raft, on_change)
+        self.rounds = ReadRounds(group, raft, on_change, lease_seconds)
         self.applied_index = raft.applied_index
         self.applied_generation = generation
         self.stop_reason: KvtwistError | None = None

@@ -1,0 +1,42 @@
+"""Recent gets on the caller's thread, at a real node with a certificate."""
+
+from shutil import rmtree
+from signal import SIGCONT, SIGSTOP
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist import blocking
+from kvtwist.blocking import direct_gets
+from kvtwist.errors import Forbidden, Unavailable
+from kvtwist.testing.processes import Processes
+from tests.certificates import Certificates
+from tests.client.test_direct_gets import DirectHelpers, sockets
+
+
+class SecureNodeTests(DirectHelpers, SynchronousTestCase):
+    def setUp(self):
+        self.processes, certificates = Processes(1), Certificates()
+        certificates.directory = certificates.directory.resolve()  # the node runs elsewhere
+        self.addCleanup(rmtree, certificates.directory)
+        self.addCleanup(self.processes.close)
+        self.processes.options = (f"--cert={certificates.node('node-1')}",)
+        self.processes.found()
+        options = {"cert": certificates.client(write=(b"k",)), "timeout_seconds": 20}
+        self.direct = blocking.Client(self.processes.peers, consistency="recent", **options)
+        self.addCleanup(self.direct.close)
+        self.direct.put("key", "value")
+        self.warm()
+
+    def test_a_value_of_many_tls_records_and_a_forbidden_key(self):
+        self.patch(direct_gets, "ANSWER_SECONDS", 5.0)  # for a busy machine
+        self.direct.put("key", large := bytes(range(256)) * 4000)
+        record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
+        self.assertEqual((record.value == large, was_handed_over), (True, False))
+        self.assertRaises(Forbidden, self.direct.get, "other")
+
+    def test_a_frozen_node(self):
+        self.processes.nodes[1].signal(SIGSTOP)
+        self.assertRaises(Unavailable, self.direct.with_timeout(2).get, "key")
+        self.assertEqual(sockets(), [])
+        self.processes.nodes[1].signal(SIGCONT)
+        self.assertEqual(self.direct.get("key").value, b"value")
