@@ -30,7 +30,7 @@ from tests.wire.properties import examples
 def timestamps_of(raft: mock.Mock, seconds: Callable[[], float]) -> LogTimestamps:
     """Those of a partition that has the log of *raft* to itself."""
     raft.log.first_index, raft.log.last_index = 1, raft.last_index
-    log = GroupLog(group_of(0), 1, raft, mock.Mock(), 1, lambda: None, lambda _: None)
+    log = GroupLog(group_of(0), 1, raft, mock.Mock(), 1, lambda: None, lambda _: None, seconds)
 
     def has_unapplied() -> bool:
         log.applied_index, raft.log.last_index = raft.applied_index, raft.last_index
