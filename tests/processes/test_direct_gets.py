@@ -1,4 +1,4 @@
-"""Recent gets on the caller's thread, at a real node with a certificate."""
+"""Recent gets on the caller's thread, at real nodes."""
 
 from shutil import rmtree
 from signal import SIGCONT, SIGSTOP
@@ -8,9 +8,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist import blocking
 from kvtwist.blocking import direct_gets
 from kvtwist.errors import Forbidden, Unavailable
-from kvtwist.testing.processes import Processes
+from kvtwist.testing.processes import TWISTD, Processes
 from tests.certificates import Certificates
 from tests.client.test_direct_gets import DirectHelpers, sockets
+from tests.releases import RELEASES, command
 
 
 class SecureNodeTests(DirectHelpers, SynchronousTestCase):
@@ -40,3 +41,22 @@ class SecureNodeTests(DirectHelpers, SynchronousTestCase):
         self.assertEqual(sockets(), [])
         self.processes.nodes[1].signal(SIGCONT)
         self.assertEqual(self.direct.get("key").value, b"value")
+
+
+class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
+    def test_a_node_without_recent_reads_answers(self):
+        self.patch(direct_gets, "ANSWER_SECONDS", 5.0)  # for a busy machine
+        processes = Processes(1)
+        self.addCleanup(processes.close)
+        options = processes.command(1)[len(TWISTD) :]
+        processes.run((*command(RELEASES["0.9.0"], "twistd"), *options), "old").wait_for(
+            "cluster version is"
+        )
+        self.direct = blocking.Client(processes.peers, consistency="recent", timeout_seconds=20)
+        self.addCleanup(self.direct.close)
+        self.direct.put("key", "value")
+        self.assertIn('"0.9.0"', processes.kvcli("--json", "status").stdout)
+        self.warm()
+        record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
+        self.assertEqual((record.value, was_handed_over), (b"value", False))
+        self.assertEqual(self.direct.get_many(["key"]), {b"key": record})
