@@ -55,7 +55,7 @@ class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
         self.direct = blocking.Client(processes.peers, consistency="recent", timeout_seconds=20)
         self.addCleanup(self.direct.close)
         self.direct.put("key", "value")
-        self.assertIn('"0.9.0"', processes.kvcli("--json", "status").stdout)
+        self.assertIn(b'"0.9.0"', processes.kvcli("--json", "status").stdout)
         self.warm()
         record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
         self.assertEqual((record.value, was_handed_over), (b"value", False))
