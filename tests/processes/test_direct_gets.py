@@ -59,4 +59,4 @@ class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
         self.warm()
         record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
         self.assertEqual((record.value, was_handed_over), (b"value", False))
-        self.assertEqual(self.direct.get_many(["key"]), {b"key": record})
+        self.assertEqual(self.direct.get_many(["key"]), {"key": record})
