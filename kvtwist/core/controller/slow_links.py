@@ -142,7 +142,8 @@ def _are_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
 def _are_no_better(own: LinkSample, others: Collection[LinkReport]) -> bool:
     """Another member's trouble does not excuse a link that is measured to be much worse."""
     best = _best_bytes_per_second(own, others)
-    usual_ms = median_low([each.round_trip_ms for each in others] or [0])
+    # The only other member would report the round trip to this node.
+    usual_ms = median_low(each.round_trip_ms for each in others) if len(others) > 1 else 0
     is_farther = own.round_trip_ms >= max(DISTANCE_MS_MAX, SLOW_FACTOR * usual_ms)
     if best and (best >= SLOW_FACTOR * own.bytes_per_second or is_farther):
         return False

@@ -537,7 +537,7 @@ def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProb
         return ReplicaProblem(name, SNAPSHOT_FAILS)
     if progress.needs_snapshot:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
-    if progress.is_stalled and not progress.is_congested:  # or its entries are still on their way
+    if progress.is_stalled and not progress.may_await_entries:
         return ReplicaProblem(name, STALLED)
     if progress.is_behind or progress.is_stalled:
         return ReplicaProblem(name, BEHIND, lag)

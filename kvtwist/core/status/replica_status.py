@@ -86,6 +86,11 @@ class FollowerProgress:
         """Whether it answers, but later than any distance explains."""
         return self.is_alive and self.ping_ms >= DISTANCE_MS_MAX
 
+    @property
+    def may_await_entries(self) -> bool:
+        """Whether its stall is so short that the entries may still be on their way."""
+        return self.is_congested and self.stalled_ms < STALL_MS + 4 * self.ping_ms
+
 
 @dataclass(frozen=True, slots=True)
 class OtherReplica:

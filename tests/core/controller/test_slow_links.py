@@ -99,6 +99,12 @@ class LinkJudgeTests(SynchronousTestCase):
         others = [LinkReport("congested", 900, FAST), LinkReport("ok", 0, FAST)]
         self.assertEqual(self.state_after(60, LinkSample(bytes_per_second=NARROW), others), "slow")
 
+    def test_the_only_other_member_measures_the_same_round_trip(self):
+        self.begin_trial()
+        own = LinkSample(round_trip_ms=600, bytes_per_second=FAST)
+        self.assertEqual(self.state_after(1, own, probed(FAST)), "slow")
+        self.assertEqual(self.state_after(60, own, [LinkReport("ok", 600, FAST)]), "slow")
+
     def test_all_round_trips_have_become_long(self):
         self.begin_trial()
         own = LinkSample(round_trip_ms=510, bytes_per_second=FAST)

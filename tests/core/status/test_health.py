@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.status.health import (
+    STALLED,
     UNCONFIRMED,
     ReplicaProblem,
     Verdict,
@@ -371,6 +372,12 @@ class ReplicaProblemTests(SynchronousTestCase):
         """Without its own answer, nothing is known of its disk and its other links."""
         gone = ReplicaProblem(C, "cannot be reached (connection refused)")
         self.assertEqual(self.replica_problems(followed(match=10_000), silent=True), (gone,))
+
+    def test_late_pings_explain_only_a_short_stall(self) -> None:
+        for stalled_ms, is_named in ((3000, False), (60_000, True)):
+            known = followed(match=10_000, has_caught_up=False, ping_ms=900, stalled_ms=stalled_ms)
+            (problem,) = self.replica_problems(known)
+            self.assertEqual(problem == ReplicaProblem(C, STALLED), is_named)
 
     def test_stuck_leader_of_the_first_release(self) -> None:
         """It does not report stalls, so it is stuck if no majority has caught up. A later release

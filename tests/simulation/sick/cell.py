@@ -29,7 +29,7 @@ STATUS_SECONDS = 2.5
 LOOKS_MAX = 40
 """A long run asks for the status less often."""
 STEADY_SECONDS, BURST_SECONDS, BURST_EVERY_SECONDS = 70.0, 25.0, 340.0
-"""After the first time, calls come only in bursts. Nodes forget some measurements in between."""
+"""After `STEADY_SECONDS`, calls come only in bursts. Nodes forget some measurements in between."""
 
 
 class Plan(NamedTuple):
