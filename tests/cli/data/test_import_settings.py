@@ -1,6 +1,7 @@
 """``kvcli import`` of ``.env`` files and flat JSON objects."""
 
 import io
+import json
 import os
 import sys
 from itertools import product
@@ -37,6 +38,51 @@ class OtherFormatTests(RefusalTestCase):
             self.assertEqual(found, {b"port": value.encode()})
             self.assertIn("looks like TOML", notes)
             self.assertEqual(self.read(f"port = {value}", name, "env"), (found, ""))
+
+    def test_properties_are_imported_with_a_warning(self):
+        text, stored = "db.url=https\\://db1\n", {b"db.url": b"https\\://db1"}
+        found, notes = self.read(text, "app.properties")
+        self.assertEqual(found, stored)
+        self.assertRegex(notes, "read as a .env file.*looks like a Java properties file")
+        self.assertEqual(self.read(text, "app.properties", "env"), (stored, ""))
+        self.assertEqual(self.read(text, "properties.env"), (stored, ""))
+
+    def read_pairs(self, values, format_=None, **fields):
+        """Return the warnings for a JSON array of *values*, which must be stored as written."""
+        pairs = {f"k{at}": value for at, value in enumerate(values)}
+        text = json.dumps([{"key": key, "value": value, **fields} for key, value in pairs.items()])
+        found, notes = self.read(text, "", format_)
+        self.assertEqual(found, {key.encode(): value.encode() for key, value in pairs.items()})
+        return notes
+
+    def test_a_consul_file_without_flags_is_imported_with_a_warning(self):
+        for values in (["aGVsbG8="], ["MQ=="], ["S8O2bG4K"], ["", "/w==", "Zm9v", "ODA4MA=="]):
+            self.assertEqual(self.read_pairs(values).count("--format=consul"), 1, values)
+            self.assertEqual(self.read_pairs(values, "json"), "")
+
+    def test_a_consul_file_with_flags_in_some_objects(self):
+        text = '[{"key": "a", "flags": 1, "value": "MQ=="}, {"key": "b", "value": "Mg=="}]'
+        found, notes = self.read(text)
+        self.assertEqual(found, {b"a": b"1", b"b": b"Mg=="})
+        self.assertIn("--format=consul decodes", notes)
+
+    def test_ordinary_values_are_not_taken_for_base64(self):
+        for value in (
+            "",
+            "true",
+            "8080",
+            "prod",
+            "ZW50",
+            "password",
+            "deadbeef",
+            "a b",
+            "AAAAAA==",
+        ):
+            self.assertEqual(self.read_pairs([value]), "", value)
+        self.assertEqual(self.read_pairs(["aGVsbG8=", "db1:5432"]), "")
+        self.assertEqual(self.read_pairs(["db1:5432", "aGVsbG8="]), "")
+        self.assertEqual(self.read_pairs(["aGVsbG8="], version=3), "")
+        self.assertEqual(self.read("key,value\na,aGVsbG8=\n")[1], "")
 
     def test_refusals_name_the_format(self):
         self.assert_refused("db:\n  host: db1\n", "^(?!.*etcdctl).*looks like YAML")

@@ -1,11 +1,17 @@
-"""Recognizes TOML, YAML and INI, which ``kvcli import`` does not read, so that it can say so."""
+"""Recognizes formats that ``kvcli import`` does not read, so that it can say so."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-_BY_SUFFIX: Final = {".toml": "TOML", ".yaml": "YAML", ".yml": "YAML", ".ini": "INI"}
+_BY_SUFFIX: Final = {
+    ".toml": "TOML",
+    ".yaml": "YAML",
+    ".yml": "YAML",
+    ".ini": "INI",
+    ".properties": "a Java properties file",
+}
 _COMMENT: Final = re.compile(r"\s*([#;]|$)")
 _SECTION: Final = re.compile(r"\[\[?[^\W\d][\w .:-]*\]\]?\s*$")
 _MAPPING: Final = re.compile(r"---\s*$|[\w.-]+:(\s*$| [^\t]*$)")

@@ -27,6 +27,10 @@ _OWN: Final = frozenset(("key", "key_base64", "value", "value_base64", "ttl_seco
 _CONSUL_INDEXES: Final = frozenset(("createindex", "modifyindex", "lockindex"))
 _CONSUL: Final = _CONSUL_INDEXES | {"key", "value", "flags", "namespace", "partition", "session"}
 _DECODED: Final = {"etcd": "keys and values", "consul": "values"}
+_CONSUL_NOTE: Final = (
+    "the values look like base64, and are stored as written (--format=json confirms that, and "
+    "--format=consul decodes them)"
+)
 
 _Fields = dict[str, Any]
 """By `plain_name`. A function removes those that it has used."""
@@ -47,6 +51,26 @@ class Record(NamedTuple):
     is_tagged: bool = False
 
 
+class _ConsulHint:
+    """``consul kv import`` needs no ``flags``, so `_guess` misses files that people write for it.
+    All their values are base64, and as a rule some decode to text."""
+
+    def __init__(self) -> None:
+        self._may_fit = True
+        self._place: str | None = None
+
+    def see(self, fields: _Fields, place: str) -> None:
+        is_pair = self._may_fit and fields.keys() == {"key", "value"}
+        data = _from_base64(fields["value"]) if is_pair else None
+        self._may_fit = data is not None
+        if data and self._place is None and _is_encoded_text(data):
+            self._place = place
+
+    def add_to(self, notes: Notes) -> None:
+        if self._may_fit and self._place is not None:
+            notes.add(self._place, _CONSUL_NOTE)
+
+
 def read_records(source: Source, notes: Notes, format_: str | None = None) -> Iterator[Record]:
     """:param format_: a choice of ``--format``.
     :raises ConfigurationError: at the first line that cannot be used.
@@ -65,6 +89,7 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
 
 def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Record]:
     guessed: dict[str, bool] = {}
+    hint_at_consul = _ConsulHint()
     for row in _rows(source, notes, format_):
         fields, names = _fields(row, notes)
         kind = row.format or format_ or _guess(fields, guessed)
@@ -72,6 +97,8 @@ def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Reco
             notes.formats.append(kind)
             if format_ is None and kind in _DECODED:
                 notes.add(row.place, _decoding_note(kind, row))
+        if format_ is None and kind == "json":
+            hint_at_consul.see(fields, row.place)
         try:
             record = {"etcd": _of_etcd, "consul": _of_consul}.get(kind, _own)(fields, row, notes)
         except ValueError as error:
@@ -86,6 +113,7 @@ def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Reco
         if row.delimiter and "key" in names and _has_outer_space(record.key):
             notes.add(row.place, "the key begins or ends with a space, which is stored with it")
         yield record
+    hint_at_consul.add_to(notes)
 
 
 def _rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
@@ -117,6 +145,14 @@ def _refusal(row: Row, cause: str, kind: str, format_: str | None) -> Configurat
     elif kind != "json" and not (row.format or format_):
         cause += f" (read as {kind}: --format=json reads it as text)"
     return row.bad(cause)
+
+
+def _is_encoded_text(decoded: bytes) -> bool:
+    """Words such as ``true`` are valid base64, and many of four letters even decode to text."""
+    try:
+        return len(decoded) != 3 and re.sub(r"[\t\r\n]", "", decoded.decode()).isprintable()
+    except UnicodeDecodeError:
+        return False
 
 
 def _has_outer_space(key: bytes) -> bool:
