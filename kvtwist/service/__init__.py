@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
@@ -60,6 +60,8 @@ from kvtwist.wire.survey import Survey
 from kvtwist.wire.tls import Tls, check_node_certificate
 
 if TYPE_CHECKING:
+    from twisted.internet.address import IPv4Address
+
     from kvtwist.web.server import HttpPort
 
 __all__ = [
@@ -315,6 +317,16 @@ class Node(Service):
                 "only: use --advertise=HOST:PORT",
                 advertised=self._config.advertised_address,
             )
+        if self._port is not None and not _is_meant_for_one_machine(self._config):
+            bound = Address(cast("IPv4Address", self._port.getHost()).host, listen.port)
+            if bound.is_loopback:
+                _log.warn(
+                    "--addr={listen} resolves to {bound}, so other machines cannot reach this "
+                    "node: use --addr=0.0.0.0:{listen.port} --advertise={advertised}",
+                    listen=listen,
+                    bound=bound,
+                    advertised=self._config.advertised_address,
+                )
 
     def _report_fatal_error(self, error: KvtwistError) -> None:
         """Report a fatal error, once."""
@@ -328,3 +340,15 @@ class Node(Service):
             self.disownServiceParent()
         else:
             self.stopService()
+
+
+def _is_meant_for_one_machine(config: NodeConfig) -> bool:
+    """Return whether the addresses say so as they are written. This resolves no name."""
+
+    def is_local(address: Address) -> bool:
+        return address.is_loopback or "localhost" in address.host.split(".")
+
+    if is_local(config.listen) or is_local(config.advertised_address):
+        return True
+    others = {*config.peers} - {config.advertised_address}
+    return bool(others) and all(is_local(o) or o.host == config.listen.host for o in others)
