@@ -1,7 +1,8 @@
-"""Ends a program with one line on standard error."""
+"""Ends a program with its last output, or with one line on standard error."""
 
 from __future__ import annotations
 
+import os
 import select
 import sys
 from typing import NoReturn, TextIO
@@ -32,3 +33,15 @@ def _is_stuck(stream: TextIO) -> bool:
 def exit_with(program: str, message: str, status: int = EXIT_FAILED) -> NoReturn:
     complain(program, message)
     raise SystemExit(status)
+
+
+def print_and_exit(program: str, text: str) -> NoReturn:
+    """Print *text* on standard output. A closed output, as under ``head``, is no failure."""
+    try:
+        print(text, flush=True)  # noqa: T201 - does nothing after ``>&-``
+    except OSError as error:
+        # Python would report the error again when it exits.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        if not isinstance(error, BrokenPipeError):
+            exit_with(program, f"cannot write the output: {error.strerror}")
+    raise SystemExit(0)

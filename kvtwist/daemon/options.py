@@ -13,7 +13,7 @@ from twisted.python import usage
 
 from kvtwist import software
 from kvtwist.daemon import log
-from kvtwist.daemon.exits import EXIT_USAGE, complain, exit_with
+from kvtwist.daemon.exits import EXIT_USAGE, complain, exit_with, print_and_exit
 from kvtwist.daemon.log import LogWriter
 from kvtwist.daemon.option_sources import OptionTable, read_sources, unknown_variables, with_sources
 from kvtwist.errors import ConfigurationError
@@ -124,17 +124,11 @@ class ProgramOptions(usage.Options):
 
     def opt_help(self) -> None:
         """Display this help and exit."""
-        try:
-            sys.stdout.write(f"{self}\n")
-            sys.stdout.flush()
-        except BrokenPipeError:  # as under ``head``. Python would report it again when it exits.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        raise SystemExit(0)
+        print_and_exit(self.program, str(self))
 
     def opt_version(self) -> None:
         """Display kvtwist's version and exit."""
-        sys.stdout.write(f"kvtwist {software()}\n")
-        raise SystemExit(0)
+        print_and_exit(self.program, f"kvtwist {software()}")
 
     def parseArgs(self, *rest: str) -> None:
         """There are only options."""
