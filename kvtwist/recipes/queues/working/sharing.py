@@ -23,7 +23,7 @@ from kvtwist.kv.log import Log, StandardLog
 ASGIREF: Final = "asgiref.local"
 """The name of all variables of Django, most of which it fills again on each thread."""
 INSPECTED_ITEMS_MAX: Final = 1000
-"""Bounds the search for a mutable object in an immutable container, which each job repeats."""
+"""Bounds the search for a mutable object in an immutable container."""
 
 ReportShared: TypeAlias = Callable[[Sequence[str]], None]
 
@@ -61,10 +61,13 @@ class SharingWarning:
             )
 
 
-def copy_values(report: ReportShared) -> None:
-    """Replace each value of the current context with a copy, if its class defines ``__copy__``."""
+def copy_values(report: ReportShared | None) -> None:
+    """Replace each value of the current context with a copy, if its class defines ``__copy__``.
+
+    :param report: gets the variables that still share a mutable object. Without it, no value is
+        inspected.
+    """
     copies: dict[int, object] = {}  # variables with one object also get one copy
-    shared = []
     for value in (originals := copy_context()).values():
         if id(value) not in copies and (copy := getattr(type(value), "__copy__", None)):
             with suppress(Exception):  # some classes define the method to refuse copies
@@ -73,6 +76,10 @@ def copy_values(report: ReportShared) -> None:
     for variable, value in originals.items():
         if id(value) in copies:
             variable.set(copies[id(value)])
+    if report is None:
+        return
+    shared = []
+    for variable, value in originals.items():
         if _has_mutable(_items(value)) if id(value) in copies else _can_leak(variable.name, value):
             shared.append(re.sub(r"<\d+>", "", variable.name))  # an address differs in each child
     if shared:

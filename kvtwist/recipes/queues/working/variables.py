@@ -6,6 +6,8 @@ Rule 3: what a job sets ends with that job, unless the program asks for ``keep_c
 Rule 4: for that reason, a job gets copies of the values that define ``__copy__``. A copy may be
 shallow, so rule 2 applies to it too.
 Rule 5: with ``empty_context``, a job gets nothing from the imports.
+Rule 6: only the first job that gets the values after an import looks for shared objects in them.
+At the import itself, it is not known whether any job will get them.
 """
 
 from __future__ import annotations
@@ -53,12 +55,13 @@ class TaskVariables:
     def __init__(self, *, keeps: bool, is_empty: bool, report: ReportShared) -> None:
         self._imported = Context() if is_empty else copy_context()
         self._keeps = keeps
-        self._report = report
+        self._report: ReportShared | None = report
 
     def new_context(self) -> Context:
         context = self._imported.copy()
         if not self._keeps:
             context.run(copy_values, self._report)
+            self._report = None
         return context
 
 
@@ -83,6 +86,7 @@ class ThreadVariables:
         self._is_empty = is_empty
         self._report = report or SharingWarning()
         self._imported = Context() if is_empty else copy_context()
+        self._inspected: Context | None = None
         self._names = set() if is_empty else {*_names_of_variables()}
         self._in_use = threading.Lock()  # even one slot goes on beside a job that has timed out
         self._importing = threading.Lock()
@@ -103,9 +107,11 @@ class ThreadVariables:
                     "them, or you use --pool process"
                 )
             if not self._keeps:
+                imported = self._imported  # another thread's import may replace it
                 context = self._new_context(has_all)
                 if has_all:
-                    context.run(copy_values, self._report)
+                    context.run(copy_values, None if imported is self._inspected else self._report)
+                    self._inspected = imported
                 return context.run(call if self._is_empty else partial(self._watch_imports, call))
             if not hasattr(self._kept, "context"):
                 self._kept.context, self._kept.has_all = self._new_context(has_all), has_all
