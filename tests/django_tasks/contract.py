@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
@@ -401,6 +402,50 @@ def test_a_job_calls_only_tasks(jobs):
         assert error in jobs.show(each).error
 
 
+def put_unknown(jobs, name="new", age_seconds=0, **times):
+    times = {"enqueued_at": time.time() - age_seconds, **times}
+    return jobs.put(encoded(Call(f"{shop.__name__}.{name}", [], {}, **times)))
+
+
+def test_an_unknown_task_fails_by_default_and_names_the_option(jobs):
+    job = put_unknown(jobs)
+    drain()
+    assert jobs.show(job).state == "dead"
+    assert re.search("InvalidTask: cannot import.*unknown_task_seconds", jobs.show(job).error)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_an_old_worker_leaves_a_new_task_to_the_others(strict, jobs, caplog, monkeypatch):
+    with with_backend(OPTIONS={"unknown_task_seconds": 900, "strict_attempts": strict}):
+        shop.echo.enqueue()  # from now on, a claim in this module also stores a history
+        ids = [put_unknown(jobs, age_seconds=6) for _ in range(5)]
+        known = shop.echo.enqueue()
+        drain()
+        assert outcome(known) == ("SUCCESSFUL", 1, [])
+        assert {(each.attempts, each.error) for each in map(jobs.show, ids)} == {(0, None)}
+        (line,) = [each for each in caplog.messages if "other workers" in each]
+        assert 'does not define a "new" attribute' in line
+        monkeypatch.setattr(shop, "new", shop.echo, raising=False)
+        while not all(map(jobs.result, ids)):
+            assert jobs.stats().dead == 0
+            drain()
+        for each in ids:
+            result = default_task_backend.get_result(f"default:{each}")
+            assert outcome(result) == ("SUCCESSFUL", 1, [])
+
+
+def test_an_unknown_task_waits_longer_with_its_age_and_then_fails(jobs):
+    with with_backend(OPTIONS={"unknown_task_seconds": timedelta(minutes=15)}):
+        ids = [put_unknown(jobs, age_seconds=each) for each in (60, 600, 870, 901)]
+        ids.append(put_unknown(jobs, age_seconds=86_400, run_after=time.time() - 60))
+        began = time.time()
+        drain()
+    *young, old, late = map(jobs.show, ids)
+    pauses = [round((each.due_at - began) / 30) * 30 for each in (*young, late)]
+    assert pauses == [30, 60, 30, 30]
+    assert old.state == "dead" and "older than unknown_task_seconds (900)" in old.error
+
+
 def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
     with closing(Processes()) as unused, override_settings(KVTWIST={"peers": unused.peers}):
         result = shop.echo.enqueue()
@@ -413,6 +458,8 @@ def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
     [
         ({"QUEUES": "mail"}, "list of names"),
         ({"OPTIONS": {"keep_event_loops": "no"}}, "True or False"),
+        ({"OPTIONS": {"unknown_task_seconds": "15m"}}, "unknown_task_seconds"),
+        ({"OPTIONS": {"unknown_task_seconds": True}}, "unknown_task_seconds"),
         ({"OPTIONS": []}, "expected a dictionary"),
         ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
         ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),

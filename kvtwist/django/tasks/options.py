@@ -28,6 +28,7 @@ class Options(NamedTuple):
     prefix: str = "django:"
     schedules: Mapping[str, Any] = {}
     keep_event_loops: bool = False
+    unknown_task_seconds: float = 0
 
 
 class ScheduledTask(NamedTuple):
@@ -50,6 +51,7 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
         _check_type("prefix", options.prefix, str, "a string")
         _check_type("keep_event_loops", options.keep_event_loops, bool, "True or False")
         _check_type("schedules", options.schedules, Mapping, "a dictionary")
+        seconds = checked_delay(options.unknown_task_seconds, "unknown_task_seconds")
         _, policy = checked_queue(
             f"{options.prefix}default",
             options.attempts_max,
@@ -58,7 +60,7 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
         )
         if not checked_delay(options.result_ttl_seconds, "result_ttl_seconds"):
             raise ValueError(f"result_ttl_seconds is more than 0, not {options.result_ttl_seconds}")
-    return options._replace(backoff=policy.pauses_seconds or None)
+    return options._replace(backoff=policy.pauses_seconds or None, unknown_task_seconds=seconds)
 
 
 def scheduled_tasks(alias: str, options: Options) -> list[ScheduledTask]:

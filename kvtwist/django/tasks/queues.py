@@ -24,6 +24,7 @@ from kvtwist.django.tasks.framework import find_task, find_task_for, normalize_j
 from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
+from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, KvtwistError, LockLost
 from kvtwist.recipes.arguments import helper_prefix
 from kvtwist.recipes.queues.model.failures import traceback_text
@@ -62,6 +63,7 @@ class TaskQueue:
         self._options = options
         self._kv = shared_client()
         self._imported: set[str] = set()  # the modules whose tasks have begun here
+        self._unknown_tasks = UnknownTasks(options.unknown_task_seconds)
         self._histories = helper_prefix("queue", options.prefix + name) + b"history:"
         self.jobs = self._kv.queue(
             options.prefix + name,
@@ -109,10 +111,13 @@ class TaskQueue:
 
     def run(self, job: Job) -> None:
         """The worker's handler."""
-        call, history = read_call(job.value), self._begin(job)
-        result = None
+        call = read_call(job.value)
+        if self._unknown_tasks.release(job, call):
+            return
+        history, result = self._begin(job), None
         try:
-            result = self.task_result(job.id, call, history, "RUNNING")
+            with self._unknown_tasks.explained():
+                result = self.task_result(job.id, call, history, "RUNNING")
             self._imported.add(call.task.rpartition(".")[0])
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []

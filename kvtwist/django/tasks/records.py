@@ -76,7 +76,7 @@ class History:
         run, error = self.runs[-1], job.error or ""
         is_unclaimed_crash = error == LOST and job.failed_at is None
         if job.failed_at == run.earlier_failure_at and not is_unclaimed_crash:
-            self.runs.pop()  # a stopping worker has released the job, which is not an attempt
+            self.runs.pop()  # its worker has released the job, which is not an attempt
             self.started_at = self.started_at if self.runs else None
         elif error == LOST:
             run.fail(LockLost, error)
