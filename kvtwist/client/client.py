@@ -35,6 +35,7 @@ from kvtwist.api.operations import (
 from kvtwist.api.records import BatchResult, CallReport, Change, Record, TransactionResult
 from kvtwist.client import fallback
 from kvtwist.client.batch_types import TwistedBatch, typed_as
+from kvtwist.client.client_state import ClientState
 from kvtwist.client.delete_record import delete_prefix
 from kvtwist.client.json_values import JSON_TYPES, from_json, to_json
 from kvtwist.client.mirror import Follower, Mirror, SnapshotFollower
@@ -813,6 +814,10 @@ class Client(Recipes, HasTypedViews):
         for follower in self._followers.copy():
             follower.stop()
         return self._kv.close()
+
+    @property
+    def _state(self) -> ClientState:
+        return ClientState(self._kv)
 
     def _with(self, kv: KV) -> Self:
         """Return this client on another view of its connections."""

@@ -50,7 +50,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
     An entry with a wrong signature (`kvtwist.django.cache_values`) is a miss.
 
     With the option ``IGNORE_EXCEPTIONS``, reads miss and sets are skipped during an outage. All
-    other methods raise, because their callers rely on the effect.
+    other methods raise, because their callers rely on the effect. With ``IGNORE_ADD_EXCEPTIONS``
+    too, `add` returns ``False``.
 
     With ``"CONSISTENCY": "recent"``, `get`, `get_many`, `has_key` and the first read of
     `get_or_set` are recent reads. All other reads decide about a write, and stay linearizable.
@@ -60,9 +61,10 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         super().__init__(params)
         given = params.get("OPTIONS", {})
         options = {name: given[name] for name in given if name not in CULLING_OPTIONS}
-        ignores = options.pop("IGNORE_EXCEPTIONS", False)
-        if ignores not in (True, False, None):
-            raise ImproperlyConfigured(f"IGNORE_EXCEPTIONS is True or False, not {ignores!r}")
+        self._ignores = _pop_flag(options, "IGNORE_EXCEPTIONS")
+        self._ignores_in_add = _pop_flag(options, "IGNORE_ADD_EXCEPTIONS")
+        if self._ignores_in_add and not self._ignores:
+            raise ImproperlyConfigured('IGNORE_ADD_EXCEPTIONS needs "IGNORE_EXCEPTIONS": True')
         consistency = options.pop("CONSISTENCY", "linearizable")
         if consistency not in ("linearizable", "recent"):
             raise ImproperlyConfigured(
@@ -72,7 +74,6 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         self._kv = shared_client(**options | ({"peers": location} if location else {}))
         # Quoted, so that no namespace begins with another one, or has a hash tag.
         self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
-        self._ignores = bool(ignores)
 
     @property
     def _ignored(self) -> tuple[type[KvtwistError], ...]:
@@ -107,29 +108,27 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
     ) -> bool:
         stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
         data = encode(stored, value)
-        record = self._guarded.get(stored)
-        if record and is_entry(stored, record.value):
-            return False
-        if seconds != 0:
-            try:
+        with suppress(VersionMismatch, *(self._ignored if self._ignores_in_add else ())):
+            # A write could be refused, as on a full disk, although the entry exists.
+            record = self._guarded.get(stored)
+            if record and is_entry(stored, record.value):
+                return False
+            if seconds != 0:
                 known = record.version if record else 0
                 self._guarded.compare_and_set(stored, data, known, ttl_seconds=seconds)
-            except VersionMismatch:
-                return False
-        return True
+            return True
+        return False
 
     def get_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
-        """A miss takes two requests. Django's own form reads three times."""
+        """Unlike Django's form, this returns *default* if `add` meets an ignored outage."""
         if (value := self.get(key, MISSING, version=version)) is not MISSING:
             return value
         value = default() if callable(default) else default
-        if (added := self._add_without_read(key, value, timeout, version)) is not MISSING:
-            return added
         with suppress(*self._ignored):
             self.add(key, value, timeout=timeout, version=version)
-        with _set(_must_be_current):
+        with _turned_on(_must_be_current):
             return self.get(key, value, version=version)
 
     async def aget_or_set(
@@ -138,31 +137,10 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         if (value := await self.aget(key, MISSING, version=version)) is not MISSING:
             return value
         value = default() if callable(default) else default
-        added = await sync_to_async(self._add_without_read)(key, value, timeout, version)
-        if added is not MISSING:
-            return added
         with suppress(*self._ignored):
             await self.aadd(key, value, timeout=timeout, version=version)
-        with _set(_must_be_current):
+        with _turned_on(_must_be_current):
             return await self.aget(key, value, version=version)
-
-    def _add_without_read(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
-        """Add an entry, and return what a read would give; `MISSING` if Django's way must run."""
-        if any(
-            getattr(getattr(self, name), "__func__", None) is not own for name, own in _ORIGINALS
-        ):
-            return MISSING  # a subclass, a mock or a monitor expects its calls
-        stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
-        if seconds == 0:
-            return MISSING
-        data = encode(stored, value)
-        try:
-            self._guarded.compare_and_set(stored, data, 0, ttl_seconds=seconds)
-        except VersionMismatch:  # a lost race, or an entry with a wrong signature
-            return MISSING
-        except self._ignored:
-            return value
-        return decode(stored, data)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         stored = self._key(key, version)
@@ -194,11 +172,11 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         raise ValueError(f"Key '{key}' not found")
 
     def incr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        with _set(_must_raise), _set(_must_be_current):
+        with _turned_on(_must_raise), _turned_on(_must_be_current):
             return super().incr_version(key, delta, version)
 
     async def aincr_version(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        with _set(_must_raise), _set(_must_be_current):
+        with _turned_on(_must_raise), _turned_on(_must_be_current):
             return await super().aincr_version(key, delta, version)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
@@ -288,11 +266,14 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         return self._namespace + name
 
 
-_ORIGINALS: Final = [(name, getattr(KvtwistCache, name)) for name in ("get", "add", "aget", "aadd")]
+def _pop_flag(options: dict[str, Any], name: str) -> bool:
+    if (value := options.pop(name, False)) not in (True, False, None):
+        raise ImproperlyConfigured(f"{name} is True or False, not {value!r}")
+    return bool(value)
 
 
 @contextmanager
-def _set(flag: ContextVar[bool]) -> Generator[None]:
+def _turned_on(flag: ContextVar[bool]) -> Generator[None]:
     """Suspend an option of the cache, also in the methods that Django or a subclass calls."""
     token = flag.set(True)
     try:

@@ -15,8 +15,7 @@ get may be answered before it gets there.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping
 from itertools import count
 from math import inf
 from typing import Any, Final, TypeVar
@@ -26,6 +25,7 @@ from twisted.internet.defer import Deferred
 from kvtwist import blocking
 from kvtwist.blocking.calls import blocked
 from kvtwist.client import Client, Consistency, Record
+from kvtwist.client.client_state import UNKNOWN_PARTITION
 from kvtwist.errors import (
     DiskFull,
     KvtwistError,
@@ -35,7 +35,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.forks import after_fork
-from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.kv.sending.links import log_if_bug
 
 OUTAGE_ERRORS: Final = (Unavailable, OutcomeUnknown, Overloaded, DiskFull)
 PROBE_SECONDS: Final = 0.25
@@ -45,12 +45,10 @@ PROBE_TTL_SECONDS: Final = 1.0
 HOLD_DOWN_SECONDS: Final = (5.0, 10.0, 20.0, 30.0)
 QUIET_SECONDS: Final = 5.0
 """An outage has ended when nothing has failed for so long, besides the timeout of a call."""
-_UNKNOWN_PARTITION: Final = -1
-"""Stands for all partitions until the client has a map."""
 
 _Result = TypeVar("_Result")
 
-_outages: dict[tuple[Links, bytes], _Outage] = {}
+_outages: dict[Hashable, _Outage] = {}
 """By connections and prefix. So a forked process, or the next test, begins without an outage."""
 after_fork(_outages.clear)
 
@@ -64,25 +62,28 @@ class _Outage:
 
     def __init__(self, client: Client, namespace: bytes, cause: KvtwistError) -> None:
         self.cause = str(cause)
-        self._client, self._kv = client, client._kv
+        self._client, self._state = client, client._state
         self._namespace = namespace
         self._down_from: dict[tuple[int, bool], float] = {}  # by partition, and whether for writes
-        self._began_at = self._failed_at = self._kv.seconds()
+        self._began_at = self._failed_at = self._state.seconds()
         self._later_failures: list[tuple[float, set[int]]] = []  # when, and in which partitions
         self._probe_keys: dict[int, bytes] = {}
+        self._logged_reasons: set[str] = set()
 
     def blocks(self, key: bytes, is_write: bool) -> bool:
-        return self._kv.seconds() >= self._down_from.get((self._partition(key), is_write), inf)
+        state = self._state
+        return state.seconds() >= self._down_from.get((state.partition_of(key), is_write), inf)
 
     async def note(
         self, errors: Mapping[bytes, KvtwistError], is_write: bool, sent_at: float
     ) -> None:
         """Learn from the *errors* of a call, by key. Return when it is known what is down."""
-        kv, failed = self._kv, {self._partition(k) for k in errors if not self.blocks(k, is_write)}
-        self.cause, self._failed_at = str(next(iter(errors.values()))), kv.seconds()
+        state = self._state
+        failed = {state.partition_of(k) for k in errors if not self.blocks(k, is_write)}
+        self.cause, self._failed_at = str(next(iter(errors.values()))), state.seconds()
         if not failed:
             return
-        numbers = {*range(len(kv.runner.leaders.partitions))} or {_UNKNOWN_PARTITION}
+        numbers = state.partitions()
         if sent_at > self._began_at:
             since = self._failed_at - 2 * HOLD_DOWN_SECONDS[-1]
             earlier = [each for each in self._later_failures if each[0] > since]
@@ -95,7 +96,7 @@ class _Outage:
         for number in numbers:
             for kind in (False, True):
                 self._start_probe(number, kind, self._failed_at + PROBE_SECONDS, 0.0)
-        await kv.links.pause(PROBE_SECONDS)
+        await state.pause(PROBE_SECONDS)
 
     def _start_probe(self, number: int, is_write: bool, down_from: float, delay: float) -> None:
         if (number, is_write) not in self._down_from:
@@ -103,44 +104,51 @@ class _Outage:
             Deferred.fromCoroutine(self._probe(number, is_write, delay)).addErrback(log_if_bug)
 
     async def wait_for_end(self) -> None:
-        kv = self._kv
-        while not kv.links.is_stopped:
-            quiet_seconds = kv.seconds() - self._failed_at - kv.timeout_seconds
+        state = self._state
+        while not state.is_closed:
+            for reason, text in state.refusals().items():
+                advice = ". After a restore, restart this process" if reason == "cluster" else ""
+                self._log_lasting_cause(reason, text + advice)
+            quiet_seconds = state.seconds() - self._failed_at - state.timeout_seconds
             if not self._down_from and quiet_seconds > QUIET_SECONDS:
-                kv.links.log.report("the cache", "works again")
+                state.log.report("the cache", "works again")
                 return
-            await kv.links.pause(PROBE_PAUSE_SECONDS)
+            await state.pause(PROBE_PAUSE_SECONDS)
+
+    def _log_lasting_cause(self, reason: str, text: str) -> None:
+        """Log once what no waiting ends. The program does not see the errors that say it."""
+        if reason not in self._logged_reasons:
+            self._logged_reasons.add(reason)
+            self.cause = text
+            self._state.log.error("the cache", f"has an outage that needs an operator: {text}")
 
     async def _probe(self, number: int, is_write: bool, delay_seconds: float) -> None:
-        kv, key = self._kv, self._probe_key(number)
+        state, key = self._state, self._probe_key(number)
         try:
-            await kv.links.pause(delay_seconds)
-            while not kv.links.is_stopped:
-                with suppress(*OUTAGE_ERRORS):
+            await state.pause(delay_seconds)
+            while not state.is_closed:
+                try:
                     if is_write:
                         await self._client.put(key, b"", ttl_seconds=PROBE_TTL_SECONDS)
                     else:
                         await self._client.get(key)
                     return
-                await kv.links.pause(PROBE_PAUSE_SECONDS)
+                except OUTAGE_ERRORS as error:
+                    if isinstance(error, DiskFull):
+                        self._log_lasting_cause("disk", str(error))
+                await state.pause(PROBE_PAUSE_SECONDS)
         finally:
             del self._down_from[number, is_write]
-            self._failed_at = kv.seconds()
+            self._failed_at = state.seconds()
 
     def _probe_key(self, number: int) -> bytes:
-        if number == _UNKNOWN_PARTITION:
+        if number == UNKNOWN_PARTITION:
             return self._namespace + b"\xfe"
         names = count()
         while number not in self._probe_keys:
             key = b"%s\xfe%d" % (self._namespace, next(names))  # no text begins like this
-            self._probe_keys.setdefault(self._partition(key), key)
+            self._probe_keys.setdefault(self._state.partition_of(key), key)
         return self._probe_keys[number]
-
-    def _partition(self, key: bytes) -> int:
-        leaders = self._kv.runner.leaders
-        if not leaders.partitions:
-            return _UNKNOWN_PARTITION
-        return leaders.locate(self._kv.prefix + key).number
 
 
 def _outage_errors(error: KvtwistError, keys: Iterable[bytes]) -> dict[bytes, KvtwistError]:
@@ -161,14 +169,15 @@ async def guarded(
     :raises Unavailable: if that leaves none.
     :raises ManyFailed: if it leaves only some. *call* must then return a dictionary by key.
     """
-    name, sent_at = (client._kv.links, client._kv.prefix), client._kv.seconds()
+    state = client._state
+    name, sent_at = state.identity, state.seconds()
     skipped: dict[bytes, KvtwistError] = {}
     if (outage := _outages.get(name)) is not None:
         refusal = Unavailable(f"the cache has an outage, so this was not tried: {outage.cause}")
         skipped = {key: refusal for key in keys if outage.blocks(key, is_write)}
         keys = [key for key in keys if key not in skipped]
         if skipped and not keys:
-            raise client._kv.links.mark(refusal)
+            raise state.mark(refusal)
     try:
         result: Any = await call(client, keys)
     except KvtwistError as error:
@@ -189,10 +198,10 @@ async def guarded(
 
 
 def _begin_outage(client: Client, namespace: bytes, cause: KvtwistError) -> _Outage:
-    name = client._kv.links, client._kv.prefix
+    name = client._state.identity
     outage = _outages[name] = _Outage(client, namespace, cause)
     news = f"has an outage, so reads may miss and sets may be skipped: {cause}"
-    client._kv.links.log.report("the cache", news)
+    client._state.log.report("the cache", news)
     ending = Deferred.fromCoroutine(outage.wait_for_end()).addErrback(log_if_bug)
     ending.addCallback(lambda _: _outages.pop(name))
     return outage

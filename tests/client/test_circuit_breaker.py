@@ -5,12 +5,14 @@ import contextlib  # trial gives the name `suppress` a meaning
 from twisted.internet.defer import Deferred, fail, gatherResults
 
 from kvtwist.core.cluster.groups import FIRST_PARTITION_GROUP
+from kvtwist.core.rights import Kind, Principal
 from kvtwist.core.ring import partition_of
 from kvtwist.django import circuit_breaker
 from kvtwist.django.circuit_breaker import OUTAGE_ERRORS, QUIET_SECONDS, guarded
 from kvtwist.errors import ManyFailed, Overloaded, TooLarge, Unavailable
+from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, ip_of
-from tests.durable import DurableCase
+from tests.durable import DurableCase, DurableCluster, SteadyDisk
 from tests.node.replication import test_slow_reads
 
 TIMEOUT = 3.0
@@ -28,6 +30,8 @@ class Case(DurableCase):
 
     def use(self, client):
         self.kv, self.lines = client.with_timeout(TIMEOUT), []
+        self.errors = []
+        client._kv.links.log.error = lambda _, news: self.errors.append(news)
         client._kv.links.log.report = lambda subject, news: (
             subject == "the cache" and self.lines.append(news.partition(",")[0])
         )
@@ -84,6 +88,30 @@ class EachTests(Case):
             self.cluster.start_node(2)
             self.assert_recovers()
             self.lines.clear()
+        self.assertEqual(self.errors, [])
+
+    def test_one_node_of_another_cluster_needs_no_operator(self):
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        self.cluster.disks[1] = SteadyDisk()
+        self.cluster.start_node(1)
+        self.page()
+        self.cluster.run(10)
+        self.assertEqual(self.errors, [])
+
+    def test_another_cluster_is_logged_once(self):
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        self.page()
+        self.cluster.run(10)
+        self.assertEqual(self.errors, [])
+        for number in (1, 2, 3):
+            self.cluster.disks[number] = SteadyDisk()
+            self.cluster.start_node(number)
+        self.cluster.run(30)
+        self.assertEqual(self.page()[1:], ([], []))
+        (error,) = self.errors
+        self.assertRegex(error, "needs an operator: .*cluster.*restart this process")
 
     def test_a_process_that_starts_beside_frozen_nodes(self):
         hosts = [self.cluster.network.host(ip_of(number)) for number in (1, 2, 3)]
@@ -108,6 +136,8 @@ class EachTests(Case):
             disk.foreign_bytes = self.capacity_bytes - (200 << 20)
         self.cluster.run(3)
         self.assert_one_wait(reads=KEYS)
+        (error,) = self.errors
+        self.assertRegex(error, "needs an operator: .*disk")
         for disk in self.cluster.disks.values():
             disk.foreign_bytes = 0
         self.assert_recovers()
@@ -142,6 +172,26 @@ class EachTests(Case):
 
 class OneTests(EachTests):
     groups = "one"
+
+
+class CertificateTests(Case):
+    def setUp(self):
+        self.patch(circuit_breaker, "_outages", {})
+        self.cluster = DurableCluster(3, 2)
+        self.cluster.certificates = Certificates()
+        self.cluster.found()
+
+    def test_a_refusal_by_either_end_is_logged_once(self):
+        principal = Principal(Kind.CLIENT, "old", (), (b"",))
+        trusted = self.cluster.certificates.authority.certificate_pem
+        for also_trust in (b"", trusted):
+            self.use(
+                self.cluster.client(cert=Certificates().file(principal, also_trust=also_trust))
+            )
+            self.assertFalse(self.result(self.attempt(KEYS[0], False)))
+            self.cluster.run(10)
+            (error,) = self.errors
+            self.assertRegex(error, "needs an operator: .*certificate")
 
 
 class DeadPartitionTests(Case):

@@ -304,9 +304,18 @@ class RequestTests(DjangoCase):
                 return outcome(getattr(KvtwistCache("", {}), method), method, lambda: value)
 
             result, calls = self.calls(work)
-            self.assertEqual((result, calls), (value, ["get", "compare_and_set"]))
+            self.assertEqual((result, calls), (value, ["get", "get", "compare_and_set", "get"]))
             self.assertIsNot(result, value)
             self.assertEqual(self.calls(work), (value, ["get"]))
+
+    def test_a_monitor_changes_no_request(self):
+        def work(is_watched):
+            cache = KvtwistCache("", {})
+            if is_watched:
+                cache.add = mock.Mock(wraps=cache.add)
+            return cache.get_or_set(is_watched, 1)
+
+        self.assertEqual(self.calls(lambda: work(False)), self.calls(lambda: work(True)))
 
     def test_get_or_set_after_a_lost_race_or_a_wrong_signature(self):
         cache = KvtwistCache("", {})
@@ -405,6 +414,22 @@ class IgnoreExceptionsTests(DjangoCase):
         cache = self.cache(f":{port}", timeout_seconds=0.05, IGNORE_EXCEPTIONS=False)
         self.assertRaises(Unavailable, cache.get, "k")
         self.assertRaises(Unavailable, cache.get_or_set, "k", 1)
+
+    def test_add_can_return_false_in_an_outage(self):
+        (port,) = free_ports(1)
+        cache = self.cache(f":{port}", timeout_seconds=0.05, IGNORE_ADD_EXCEPTIONS=True)
+        self.assertEqual([outcome(add, "k", 1) for add in (cache.add, cache.aadd)], [False, False])
+        self.assertEqual(cache.get_or_set("k", 7), 7)
+        self.assertRaises(Unavailable, cache.incr, "k")
+
+    def test_add_ignores_nothing_else(self):
+        cache = self.cache(IGNORE_ADD_EXCEPTIONS=True)
+        self.assertEqual((cache.add("k", 1), cache.add("k", 2), cache.get("k")), (True, False, 1))
+        self.assertRaises(TooLarge, cache.add, "large", bytes(16 << 20))
+        for wrong in ({"IGNORE_EXCEPTIONS": False}, {"IGNORE_ADD_EXCEPTIONS": "no"}):
+            options = {"IGNORE_ADD_EXCEPTIONS": True, **wrong}
+            error = self.assertRaises(ImproperlyConfigured, self.cache, **options)
+            self.assertIn("IGNORE_ADD_EXCEPTIONS", str(error))
 
     def test_text_is_no_truth_value(self):
         self.assertRaises(ImproperlyConfigured, self.cache, IGNORE_EXCEPTIONS="False")
