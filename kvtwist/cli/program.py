@@ -6,6 +6,7 @@ it runs, so ``kvcli --help`` is fast.
 
 from __future__ import annotations
 
+import errno
 import sys
 
 import click
@@ -56,3 +57,9 @@ def run_command() -> None:
         sys.exit(EXIT_USAGE)
     except click.Abort:  # Ctrl-D at a question
         sys.exit(EXIT_NOT_FOUND)
+    except OSError as error:  # click prints --help and --version itself
+        if error.errno != errno.ENOSPC:
+            raise
+        from kvtwist.cli.run import exit_code_of_output
+
+        sys.exit(exit_code_of_output(error))

@@ -110,8 +110,13 @@ def exit_code_offline(work: Callable[[Printer], int], printer: Printer) -> int:
         except KvtwistError as error:
             status = report(error, printer)
     except OSError as error:
-        status = _output_failed(error)
+        return exit_code_of_output(error)
     return _flush(status)
+
+
+def exit_code_of_output(error: OSError) -> int:
+    """Report that a write to standard output has failed with *error*."""
+    return _flush(_output_failed(error))
 
 
 def _output_failed(error: OSError) -> int:

@@ -1,4 +1,4 @@
-"""``kvnode --help`` and ``--version`` with an output that takes nothing."""
+"""``--help`` and ``--version`` with an output that takes nothing."""
 
 import os
 import subprocess
@@ -8,9 +8,9 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 
 class UnusableOutputTests(SynchronousTestCase):
-    def assert_ends(self, status, error, redirection="", stdout=None):
+    def assert_ends(self, status, error, redirection="", stdout=None, program="-m kvtwist"):
         for option in ("--help", "--version"):
-            script = f'unset PYTHONUNBUFFERED; exec "$0" -m kvtwist {option} {redirection}'
+            script = f'unset PYTHONUNBUFFERED; exec "$0" {program} {option} {redirection}'
             ended = subprocess.run(
                 ["sh", "-c", script, sys.executable],
                 stdout=stdout,
@@ -35,3 +35,5 @@ class UnusableOutputTests(SynchronousTestCase):
             raise SkipTest("needs /dev/full")
         error = "kvnode: cannot write the output: No space left on device\n"
         self.assert_ends(1, error, ">/dev/full")
+        error = "kvcli: cannot write the output: No space left on device\n"
+        self.assert_ends(74, error, ">/dev/full", program='"${0%/*}/kvcli"')
