@@ -1,4 +1,4 @@
-"""Runs ``manage.py test`` on three temporary nodes, with a store of its own for each test::
+"""Runs ``manage.py test`` on temporary nodes, with a store of its own for each test::
 
     TEST_RUNNER = "kvtwist.testing.django_runner.KvtwistRunner"
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
 from itertools import count
 from math import ceil
@@ -78,6 +78,22 @@ def _new_prefix() -> bytes:
     return b"test-%d-%d:" % (os.getpid(), next(_numbers))
 
 
+class _Hook:
+    """Replaces a method of a result. ``--parallel`` pickles the result with each failed subtest.
+
+    The copy is never called, so it leaves out the function, which cannot be pickled.
+    """
+
+    def __init__(self, function: Callable[[TestCase], None]) -> None:
+        self._function = function
+
+    def __call__(self, test: TestCase) -> None:
+        self._function(test)
+
+    def __reduce__(self) -> tuple[type, tuple[()]]:
+        return object, ()
+
+
 class _IsolatingSuite(TestSuite):
     """Hooks into the result that it gets, because other runners bring result classes of their own.
 
@@ -99,7 +115,7 @@ class _IsolatingSuite(TestSuite):
                 stop(test)
                 stores.end_test()
 
-            with patch.multiple(result, startTest=start_test, stopTest=stop_test):
+            with patch.multiple(result, startTest=_Hook(start_test), stopTest=_Hook(stop_test)):
                 return super().run(result, debug)
 
     def _handleClassSetUp(self, test: TestCase, result: Any) -> None:
@@ -115,10 +131,12 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
 
     :ivar kvtwist_redirect: more addresses to redirect. Set it in a subclass.
     :ivar kvtwist_start_seconds: how long a node may take to start.
+    :ivar kvtwist_nodes: 3, or 1, which takes less CPU time.
     """
 
     kvtwist_redirect: str | Iterable[str] = ()
     kvtwist_start_seconds: Any = START_SECONDS
+    kvtwist_nodes: Any = 3
     test_suite = _IsolatingSuite
 
     def run_tests(self, *arguments: Any, **keywords: Any) -> Any:
@@ -128,7 +146,9 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
         option, seconds = "the runner's attribute kvtwist_start_seconds", self.kvtwist_start_seconds
         if not (isinstance(seconds, int | float) and seconds > 0):
             raise CommandError(f"{option} is a positive number, not {seconds!r}")
-        cluster = TemporaryCluster(self._real_addresses(), seconds, option)
+        if type(nodes := self.kvtwist_nodes) is not int or nodes not in (1, 3):
+            raise CommandError(f"the runner's attribute kvtwist_nodes is 1 or 3, not {nodes!r}")
+        cluster = TemporaryCluster(self._real_addresses(), seconds, option, nodes)
         with closing(cluster):
             try:
                 cluster.redirect_whole_run()

@@ -75,7 +75,7 @@ def _stop_at_exit(processes: Processes) -> None:
 
 
 class TemporaryCluster:
-    """Three nodes, which start when they are first needed.
+    """Real nodes, which start when they are first needed.
 
     Another run may have started this one with its redirection, as pytest-xdist does. The addresses
     that it has replaced stay replaced.
@@ -84,9 +84,12 @@ class TemporaryCluster:
     :param option: how the user sets *start_seconds*.
     """
 
-    def __init__(self, replaced: Iterable[Address], start_seconds: float, option: str) -> None:
+    def __init__(
+        self, replaced: Iterable[Address], start_seconds: float, option: str, nodes: int = 3
+    ) -> None:
         inherited = redirects.active
         self._start = start_seconds, option
+        self._nodes = nodes
         self._exported = _exported_variables()
         self._outer_nodes = {*inherited.peers} if inherited else set()
         self._replaced = {*_exported_peers(), *replaced, *(inherited.replaced if inherited else ())}
@@ -102,10 +105,10 @@ class TemporaryCluster:
         """:raises AssertionError: if a node does not start."""
         _finished_runs.close()  # a program can call `pytest.main` many times
         # A `TemporaryDirectory` would remove itself in an exit handler, which is too early.
-        processes = Processes(directory=tempfile.mkdtemp(prefix="kvtwist-test-"))
+        processes = Processes(self._nodes, directory=tempfile.mkdtemp(prefix="kvtwist-test-"))
         self._cleanups.callback(_stop_at_exit, processes)
         line = f"the cluster version is {CLUSTER_VERSION} now"  # it could not rise after a `kill`
-        start_nodes(processes, (1, 2, 3), line, *self._start)
+        start_nodes(processes, range(1, self._nodes + 1), line, *self._start)
         return processes
 
     def redirect_whole_run(self) -> None:

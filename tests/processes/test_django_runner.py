@@ -28,6 +28,7 @@ CACHES = {"default": {"BACKEND": "kvtwist.django.cache.KvtwistCache"}}
 SESSION_ENGINE = "kvtwist.django.sessions"
 KVTWIST = {"peers": os.environ.get("IN_SETTINGS"), "timeout_seconds": 20}
 TEST_RUNNER = os.environ.get("RUNNER", "kvtwist.testing.django_runner.KvtwistRunner")
+KVTWIST_REQUIRE_TEST_CLUSTER = True
 """
 STORE = """
 import atexit, os
@@ -45,6 +46,8 @@ from kvtwist.testing.django_runner import KvtwistRunner
 class Runner(KvtwistRunner):
     kvtwist_redirect = os.environ.get("IN_CODE", "")
     kvtwist_start_seconds = json.loads(os.environ.get("START_SECONDS", "60"))
+    if "NODES" in os.environ:
+        kvtwist_nodes = json.loads(os.environ["NODES"])
 
     def run_suite(self, suite):  # as runners with reports of their own do
         return unittest.TextTestRunner().run(suite)
@@ -108,9 +111,29 @@ class First(SimpleTestCase):
 class Second(First):
     pass
 """
+SUBTEST = """
+import copyreg, types, unittest
+
+copyreg.pickle(types.TracebackType, lambda _: (type(None), ()))  # in place of tblib
+
+class First(unittest.TestCase):
+    def test(self):
+        with self.subTest(size=7):
+            self.fail("too large")
+
+class Second(unittest.TestCase):
+    def test(self):
+        pass
+"""
+NODES = """
+from kvtwist.client import redirects
+print("nodes:", len(redirects.active.peers))
+"""
 
 
-class RunnerTests(SynchronousTestCase):
+class ProjectCase(SynchronousTestCase):
+    """A Django project whose real cluster has one cache entry."""
+
     def setUp(self):
         self.real = NodeThread()
         self.addCleanup(self.real.stop)
@@ -135,6 +158,8 @@ class RunnerTests(SynchronousTestCase):
         self.assertEqual([each.key for each in self.kv.scan()], [b"django:cache::real"])
         self.assertEqual([*self.temporary.glob("kvtwist*")], [])
 
+
+class RunnerTests(ProjectCase):
     def assert_passes(self, *arguments, **variables):
         program = self.start(*arguments, **variables)
         self.assert_ends(program, 0, "OK (skipped=2)")
@@ -168,3 +193,17 @@ class RunnerTests(SynchronousTestCase):
         self.assert_ends(self.start(START_SECONDS='"60"', **own), 1, "is a positive number")
         wrong = self.start(IN_SETTINGS="no address", IN_CODE=self.real.peers, **own)
         self.assert_ends(wrong, 1, "CommandError: kvtwist_redirect, KVTWIST or CACHES")
+        for nodes in ("0", "2", "true", "1.0", '"1"'):
+            self.assert_ends(self.start(NODES=nodes, **own), 1, "kvtwist_nodes is 1 or 3, not")
+
+    def test_three_nodes_or_one(self):
+        (self.processes.directory / "test_nodes.py").write_text(NODES)
+        own = {"RUNNER": "own.Runner", "KVTWIST_PEERS": self.real.peers}
+        self.assertIn("nodes: 1", self.assert_passes(NODES=1, **own))
+        self.assert_ends(self.start("test_nodes", **own), 0, "nodes: 3")
+
+    def test_failed_subtest_in_parallel(self):
+        (self.processes.directory / "subtest.py").write_text(SUBTEST)
+        program = self.start("subtest", "--parallel=2", KVTWIST_PEERS=self.real.peers)
+        self.assert_ends(program, 1, "FAILED (failures=1)")
+        self.assertRegex(program.output, r"(?s)FAIL: .*\(size=7\).*too large")
