@@ -15,7 +15,13 @@ from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.blocking import Client
 from kvtwist.client.client import PEERS_VARIABLE
+from kvtwist.client.client import Client as TwistedClient
 from kvtwist.client.redirects import Redirect
+from kvtwist.django.unredirected_tests import (
+    IS_TEST_COMMAND,
+    is_test_cluster_required,
+    warn_or_refuse,
+)
 from kvtwist.errors import ConfigurationError
 
 OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id", "on_call")
@@ -29,6 +35,11 @@ class _BackendClient(Client):
     def _is_redirected_by(self, redirect: Redirect) -> bool:
         # Settings that name the test cluster come from a test that applies its prefix itself.
         return super()._is_redirected_by(redirect) or {*self._peers}.isdisjoint(redirect.peers)
+
+    def _connected(self, redirect: Redirect | None) -> TwistedClient:
+        if (self._made is None or IS_TEST_COMMAND) and redirect is None:
+            warn_or_refuse(self._log)
+        return super()._connected(redirect)
 
 
 def shared_client(**overrides: Any) -> Client:
@@ -45,10 +56,12 @@ def shared_client(**overrides: Any) -> Client:
     options = {**defaults, **setting, **overrides}
     name = repr(sorted({**options, "on_call": id(options.get("on_call"))}.items()))
     if name not in _clients:
+        is_test_cluster_required()  # a bad value must not wait for the run that it should stop
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(
                 f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"
-                ", and IGNORE_EXCEPTIONS and CONSISTENCY in the OPTIONS of a cache"
+                ", and IGNORE_EXCEPTIONS, IGNORE_ADD_EXCEPTIONS and CONSISTENCY"
+                " in the OPTIONS of a cache"
             )
         try:
             _clients.setdefault(name, _BackendClient(**options))  # another thread may be faster

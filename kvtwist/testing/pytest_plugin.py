@@ -21,6 +21,7 @@ from warnings import WarningMessage
 import pytest
 
 from kvtwist.blocking import Client
+from kvtwist.client import redirects
 from kvtwist.client.client import peer_addresses
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
@@ -112,6 +113,11 @@ class _Session:
         self.reached_by_workers: set[str] = set()
         self.changed_variables: list[tuple[str, str | None, str | None]] = []
         config.add_cleanup(self.cluster.close)
+        if self.is_off and redirects.active is None:
+            # Django's backends must see the option in fixtures of a class or a session too.
+            whole_run = ExitStack()
+            config.add_cleanup(whole_run.close)
+            whole_run.enter_context(self.cluster.suspended())
         if self.is_autouse:
             if _IS_WINDOWS:
                 raise pytest.UsageError(_NEEDS_UNIX)
