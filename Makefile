@@ -78,7 +78,9 @@ DJANGO := $(VENV)/django
 test-django: $(DJANGO)/installed ## test the task backend and its guide on Django 6; DJANGO_PYTHON
 	@$(SEEDED) $(DJANGO)/bin/python -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin \
 		-o kvtwist_autouse=true tests/django_tasks/contract.py
-	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner
+	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner \
+		tests.processes.test_django_unredirected.UnredirectedTests.test_each_backend_refuses \
+		tests.processes.test_django_unredirected.UnredirectedTests.test_in_parallel
 
 $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
