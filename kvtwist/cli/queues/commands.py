@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,7 @@ from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.data.command import data_command
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
+from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.quantities import DELAY
 from kvtwist.cli.queues.output import (
     print_job,
@@ -282,7 +284,15 @@ async def cancel(
         return EXIT_NOT_FOUND
     fields = queue_fields(name, named.prefix)
     if job_id is None:
-        number = await cancel_all(named.queue)
+        progress = ProgressLine(sys.stderr)
+
+        def report(done: int, total: int) -> None:
+            progress.show_share(done, total, f"{done:,} of {counted(total, 'job')}")
+
+        try:
+            number = await cancel_all(named.queue, report)
+        finally:
+            progress.clear()
         if printer.as_json:
             printer.object({**fields, "cancelled": number})
         else:

@@ -125,9 +125,10 @@ async def listed(source: Source, state: JobState | None, limit: float) -> list[J
     return await _described(source, chosen)
 
 
-async def stored_ids(source: Source) -> list[bytes]:
-    """Return the ids of all jobs and dead letters."""
-    return [*{id_of(found.entry.place): None async for found in _all(source, None)}]
+async def places(source: Source) -> AsyncGenerator[tuple[Layout, bytes]]:
+    """Yield the places of all jobs and dead letters. A job that moves meanwhile may come twice."""
+    async for found in _all(source, None):
+        yield found.layout, found.entry.place
 
 
 async def described(source: Source, stored_id: bytes) -> JobInfo | None:

@@ -4,14 +4,19 @@ import json
 import os
 
 import click
+from twisted.internet.defer import fail
 
 from kvtwist.cli import confirmation
+from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.queues import commands
 from kvtwist.cli.shell import completions
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import Unavailable
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.managing import repair
 from kvtwist.recipes.queues.model.layout import stored
 from tests.certificates import Certificates
+from tests.cli.files.test_check import Terminal
 from tests.cli.queues.case import QueueCommandCase
 from tests.durable import DurableCluster
 
@@ -111,16 +116,29 @@ class CommandTests(QueueCommandCase):
     def test_cancel_all_fails_halfway(self):
         """Exit code 3 would say that nothing was changed."""
         self.fill()
-        cancel = repair.cancel
+        batch = KV.batch
 
-        async def cancel_or_fail(source, stored_id):
-            is_cancelled = await cancel(source, stored_id)
-            if stored_id == stored("dead"):
-                raise Unavailable("no leader")
-            return is_cancelled
+        def batch_or_fail(kv, *deletes, **options):
+            if any(each.key.endswith(stored("dead")) for each in deletes):
+                return fail(Unavailable("no leader"))
+            return batch(kv, *deletes, **options)
 
-        self.patch(repair, "cancel", cancel_or_fail)
+        self.patch(KV, "batch", batch_or_fail)
+        self.patch(repair, "CANCELS_AT_ONCE", 3)
         self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all")
+        self.refuses(3, "no leader", "cancel", "q", "--all")
+
+    def test_cancel_all_shows_its_progress(self):
+        self.fill()
+        terminal = Terminal()
+        self.patch(commands, "ProgressLine", lambda _: ProgressLine(terminal))
+        self.patch(repair, "REPORT_JOBS", 3)
+        self.patch(repair, "CANCELS_AT_ONCE", 2)
+        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "4 jobs cancelled\n", ""))
+        self.assertRegex(
+            terminal.getvalue(),
+            r" 0% 0 of 3 jobs\r.* 50% 2 of 4 jobs\r\[#+\] 100% 4 of 4 jobs\r +\r$",
+        )
 
     def test_retry_and_cancel(self):
         self.bury("other")

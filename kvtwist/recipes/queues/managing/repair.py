@@ -2,31 +2,50 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import Condition, Delete, Put
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.commands import OPERATIONS_MAX
-from kvtwist.errors import ConditionsFailed, KvtwistError, NotDone, OutcomeUnknown
+from kvtwist.errors import (
+    ConditionsFailed,
+    KvtwistError,
+    NotDone,
+    OutcomeUnknown,
+    TooLarge,
+    Unavailable,
+)
 from kvtwist.recipes.queues.inspection import (
     Found,
     entries,
     located,
+    places,
     state_of,
-    stored_ids,
     version_of_value,
 )
-from kvtwist.recipes.queues.model.layout import Layout, id_of
+from kvtwist.recipes.queues.model.layout import JOB, Layout, id_of
 from kvtwist.recipes.queues.model.lifecycle import after_crash
 from kvtwist.recipes.queues.source import Source
 
 AT_ONCE: Final = OPERATIONS_MAX // 6
 """So many dead letters move in one batch: each has three deletes and three puts."""
+CANCELS_AT_ONCE: Final = OPERATIONS_MAX // 7
+"""So many jobs are cancelled in one batch: each has up to seven deletes."""
+BATCH_BYTES: Final = 1 << 20
+"""A batch ends once its jobs' values have this size: each replica reads a value to delete it."""
+BATCHES_IN_FLIGHT: Final = 4
 CANCELS_IN_FLIGHT: Final = 32
+REPORT_JOBS: Final = 1000
+"""While `cancel_all` lists the jobs, it reports its progress after so many."""
+
+Report: TypeAlias = Callable[[int, int], None]
+"""Gets the number of listed jobs that have left the queue, and the number listed so far."""
+_Work = TypeVar("_Work")
 
 
 async def retry(source: Source, stored_id: bytes) -> bool:
@@ -69,41 +88,140 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
         if found is None and source.layout == source.layout.dead:
             break
         # A value without a job is left of a copy that was interrupted, and would keep its id.
-        deletes = [Delete(data), Delete(source.layout.hint(stored_id))]
+        keys = data, source.layout.hint(stored_id), source.layout.progress(stored_id)
+        deletes = [*map(Delete, keys)]
         when = [Condition(data, version)]
         if found is not None and found.entry.job is not None:
-            place = found.entry.place
-            deletes = [*found.layout.remove(place), *found.layout.cleanup(place)]
+            deletes = _deletes(found.layout, found.entry.place)
             when.append(Condition(found.entry.job.key, None))
         with suppress(ConditionsFailed):
-            await kv.batch(*deletes, Delete(source.layout.progress(stored_id)), when=when)
+            await kv.batch(*deletes, when=when)
             return True
     return False
 
 
-async def cancel_all(source: Source) -> int:
-    """Cancel the jobs that are there now, one by one, and return their number.
+async def cancel_all(source: Source, report: Report) -> int:
+    """Cancel the jobs that are there now, and return their number.
+
+    Listing them first lets the call end beside a producer. Jobs that have moved since are followed
+    last: that is slow, and meanwhile workers would move the rest.
 
     :raises NotDone: only if no job was cancelled; else `OutcomeUnknown`.
     """
-    ids, total, errors = iter(await stored_ids(source)), 0, list[KvtwistError]()
-
-    async def cancel_some() -> None:
-        nonlocal total
-        while not errors and (stored_id := next(ids, None)) is not None:
-            try:
-                is_cancelled = await cancel(source, stored_id)
-                total += is_cancelled
-            except KvtwistError as error:
-                errors.append(error)
-
-    await all_of(Deferred.fromCoroutine(cancel_some()) for _ in range(CANCELS_IN_FLIGHT))
+    by_id = dict[bytes, tuple[Layout, bytes]]()
+    async for layout, place in places(source):
+        by_id[id_of(place)] = layout, place
+        if not len(by_id) % REPORT_JOBS:
+            report(0, len(by_id))
+    if not by_id:
+        return 0
+    batches = _batches(by_id.values(), await _value_sizes(source, max(by_id)))
+    run = _Cancellation(source, lambda done: report(done, len(by_id)))
+    await run.for_each(batches, run.delete, BATCHES_IN_FLIGHT)
+    await run.for_each(run.moved, run.follow, CANCELS_IN_FLIGHT)
+    total, errors = run.cancelled, run.errors
     if errors and (total or any(isinstance(each, OutcomeUnknown) for each in errors)):
         message = f"at least {total:,} jobs were cancelled, and others may remain: {errors[0]}"
         raise OutcomeUnknown(message, advice="") from errors[0]
     if errors:
         raise errors[0]
     return total
+
+
+async def _value_sizes(source: Source, last_id: bytes) -> dict[bytes, int]:
+    """Return the bytes of each value up to *last_id*, by id, as far as the nodes can tell."""
+    prefix, end = source.layout.data(b""), source.layout.data(last_id) + b"\0"
+    sizes = dict[bytes, int]()
+    with suppress(Unavailable):  # a producer's transaction in doubt must not stop the call
+        async for item in source.kv.scan(prefix, end=end, keys_only=True, has_sizes=True):
+            sizes[item.key.removeprefix(prefix)] = int(item.value or 0)
+    return sizes
+
+
+def _batches(
+    jobs: Iterable[tuple[Layout, bytes]], sizes: Mapping[bytes, int]
+) -> Iterator[list[tuple[Layout, bytes]]]:
+    batch, size_bytes = [], 0
+    for layout, place in jobs:
+        batch.append((layout, place))
+        size_bytes += sizes.get(id_of(place), 0)
+        if len(batch) == CANCELS_AT_ONCE or size_bytes >= BATCH_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
+
+
+@dataclass(slots=True)
+class _Cancellation:
+    """The state of one `cancel_all`.
+
+    :ivar gone: the number of listed jobs that somebody else has finished or cancelled.
+    :ivar moved: the ids of the jobs that were no longer at their listed places.
+    """
+
+    source: Source
+    report: Callable[[int], None]
+    cancelled: int = 0
+    gone: int = 0
+    moved: list[bytes] = field(default_factory=list)
+    errors: list[KvtwistError] = field(default_factory=list)
+
+    async def for_each(
+        self, work: Iterable[_Work], step: Callable[[_Work], Awaitable[None]], in_flight: int
+    ) -> None:
+        """After an error no step begins, but those in flight end, so that their jobs count."""
+        left = iter(work)
+
+        async def take_steps() -> None:
+            while not self.errors and (each := next(left, None)) is not None:
+                try:
+                    await step(each)
+                except KvtwistError as error:
+                    self.errors.append(error)
+                self.report(self.cancelled + self.gone)
+
+        await all_of(Deferred.fromCoroutine(take_steps()) for _ in range(in_flight))
+
+    async def delete(self, jobs: Sequence[tuple[Layout, bytes]]) -> None:
+        """Cancel the *jobs* that are still at their places.
+
+        No place is used twice, so the conditions need no versions, and a claim fails no batch.
+        """
+        if not jobs or self.errors:
+            return
+        keys = [(layout.key(place, JOB), layout.data(id_of(place))) for layout, place in jobs]
+        deletes = [each for layout, place in jobs for each in _deletes(layout, place)]
+        when = [Condition(key, None) for pair in keys for key in pair]
+        try:
+            await self.source.kv.batch(*deletes, when=when)
+            self.cancelled += len(jobs)
+        except ConditionsFailed as error:
+            missing, unchanged = {each.key for each in error.failures}, []
+            for (layout, place), (job, data) in zip(jobs, keys, strict=True):
+                if data in missing:
+                    self.gone += 1
+                elif job in missing:
+                    self.moved.append(id_of(place))
+                else:
+                    unchanged.append((layout, place))
+            await self.delete(unchanged)
+        except TooLarge:  # a gateway's database may allow fewer operations
+            if not (half := len(jobs) // 2):
+                raise
+            await self.delete(jobs[:half])
+            await self.delete(jobs[half:])
+
+    async def follow(self, stored_id: bytes) -> None:
+        if await cancel(self.source, stored_id):
+            self.cancelled += 1
+        else:
+            self.gone += 1
+
+
+def _deletes(layout: Layout, place: bytes) -> list[Delete]:
+    """Return the writes that cancel the job at *place*."""
+    return [*layout.remove(place), *layout.cleanup(place), Delete(layout.progress(id_of(place)))]
 
 
 async def _move_unchanged(source: Source, jobs: Sequence[Found]) -> int:
