@@ -58,7 +58,7 @@ def run_command() -> None:
     except click.Abort:  # Ctrl-D at a question
         sys.exit(EXIT_NOT_FOUND)
     except OSError as error:  # click prints --help and --version itself
-        if error.errno != errno.ENOSPC:
+        if error.errno != errno.ENOSPC or error.filename:
             raise
         from kvtwist.cli.run import exit_code_of_output
 

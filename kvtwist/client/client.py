@@ -816,7 +816,7 @@ class Client(Recipes, HasTypedViews):
         return self._kv.close()
 
     @property
-    def _state(self) -> ClientState:
+    def _client_state(self) -> ClientState:
         return ClientState(self._kv)
 
     def _with(self, kv: KV) -> Self:

@@ -59,7 +59,7 @@ class ClientState:
     def refusals(self) -> dict[str, str]:
         """Return a text for each `HelloRefused.reason` that keeps the client from its cluster.
 
-        That is none while it reaches a member, or while at most half of the addresses refuse.
+        The result is empty while it reaches a member, or at most half of the addresses refuse.
         """
         links = self._kv.links.dialled()
         refusing = [each for each in links if each.refusal_reason]

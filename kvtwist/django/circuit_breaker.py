@@ -62,7 +62,7 @@ class _Outage:
 
     def __init__(self, client: Client, namespace: bytes, cause: KvtwistError) -> None:
         self.cause = str(cause)
-        self._client, self._state = client, client._state
+        self._client, self._state = client, client._client_state
         self._namespace = namespace
         self._down_from: dict[tuple[int, bool], float] = {}  # by partition, and whether for writes
         self._began_at = self._failed_at = self._state.seconds()
@@ -116,7 +116,7 @@ class _Outage:
             await state.pause(PROBE_PAUSE_SECONDS)
 
     def _log_lasting_cause(self, reason: str, text: str) -> None:
-        """Log once what no waiting ends. The program does not see the errors that say it."""
+        """Log once a cause that needs an operator. The program does not see its errors."""
         if reason not in self._logged_reasons:
             self._logged_reasons.add(reason)
             self.cause = text
@@ -169,7 +169,7 @@ async def guarded(
     :raises Unavailable: if that leaves none.
     :raises ManyFailed: if it leaves only some. *call* must then return a dictionary by key.
     """
-    state = client._state
+    state = client._client_state
     name, sent_at = state.identity, state.seconds()
     skipped: dict[bytes, KvtwistError] = {}
     if (outage := _outages.get(name)) is not None:
@@ -198,10 +198,10 @@ async def guarded(
 
 
 def _begin_outage(client: Client, namespace: bytes, cause: KvtwistError) -> _Outage:
-    name = client._state.identity
+    name = client._client_state.identity
     outage = _outages[name] = _Outage(client, namespace, cause)
     news = f"has an outage, so reads may miss and sets may be skipped: {cause}"
-    client._state.log.report("the cache", news)
+    client._client_state.log.report("the cache", news)
     ending = Deferred.fromCoroutine(outage.wait_for_end()).addErrback(log_if_bug)
     ending.addCallback(lambda _: _outages.pop(name))
     return outage

@@ -17,11 +17,7 @@ from kvtwist.blocking import Client
 from kvtwist.client.client import PEERS_VARIABLE
 from kvtwist.client.client import Client as TwistedClient
 from kvtwist.client.redirects import Redirect
-from kvtwist.django.unredirected_tests import (
-    IS_TEST_COMMAND,
-    is_test_cluster_required,
-    warn_or_refuse,
-)
+from kvtwist.django.unredirected_tests import is_test_cluster_required, warn_or_refuse
 from kvtwist.errors import ConfigurationError
 
 OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id", "on_call")
@@ -37,8 +33,8 @@ class _BackendClient(Client):
         return super()._is_redirected_by(redirect) or {*self._peers}.isdisjoint(redirect.peers)
 
     def _connected(self, redirect: Redirect | None) -> TwistedClient:
-        if (self._made is None or IS_TEST_COMMAND) and redirect is None:
-            warn_or_refuse(self._log)
+        if redirect is None:
+            warn_or_refuse()
         return super()._connected(redirect)
 
 

@@ -1,36 +1,32 @@
-"""Notices tests that would use the real cluster, although ``TEST_RUNNER`` asks for a temporary one.
+"""Notices tests that would use the real cluster, although the settings ask for a temporary one.
 
-``--testrunner``, which editors pass, replaces that setting, and pytest-django ignores it.
+``--testrunner``, which editors pass, replaces ``TEST_RUNNER``, and pytest-django ignores it.
 """
 
 from __future__ import annotations
 
 import sys
-from concurrent import futures
+from contextlib import suppress
 from functools import cache
-from typing import Any, Final
+from threading import Thread
+from typing import Final
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from kvtwist.client import redirects
-from kvtwist.kv.log import StandardLog
+from kvtwist.kv.log import write_record
 
 SETTING: Final = "KVTWIST_REQUIRE_TEST_CLUSTER"
-IMPORT_SECONDS: Final = 5.0
-IS_TEST_COMMAND: Final = sys.argv[1:2] == ["test"] or sys.modules.get("pytest") is not None
-"""Whether tests may begin after a client has connected, for example while the apps were loading."""
+IMPORT_SECONDS: Final = 1.0
 
 _RUNNER: Final = "kvtwist.testing.django_runner.KvtwistRunner"
 _CAUSE: Final = (
-    "these tests are not redirected to a temporary cluster, because they do not run with the "
-    "setting TEST_RUNNER: --testrunner replaces it, and pytest ignores it. Run manage.py test "
-    "without --testrunner, or use the pytest plugin: "
+    "these tests are not redirected to a temporary cluster. Name KvtwistRunner in the setting "
+    "TEST_RUNNER, and run manage.py test without --testrunner. Or use the pytest plugin: "
     "pytest -p kvtwist.testing.pytest_plugin -o kvtwist_autouse=true"
 )
-
-_has_warned = False
 
 
 def is_test_cluster_required() -> bool:
@@ -41,26 +37,16 @@ def is_test_cluster_required() -> bool:
     return value
 
 
-def warn_or_refuse(log: StandardLog) -> None:
-    """Warn once if tests are running without a redirection that the settings ask for.
+def warn_or_refuse() -> None:
+    """Warn once if tests are running without the redirection that ``TEST_RUNNER`` asks for.
 
     :raises ImproperlyConfigured: instead, and each time, if the test cluster is required.
     """
-    global _has_warned
     if redirects.active is not None or redirects.is_suspended or not _are_tests_running():
         return
-    is_required, runner = is_test_cluster_required(), _imported(settings.TEST_RUNNER)
-    if not runner.done() or runner.exception():
-        is_ours = is_required  # in doubt, protect the real cluster
-    else:
-        bases = getattr(runner.result(), "__mro__", ())
-        is_ours = any(f"{each.__module__}.{each.__name__}" == _RUNNER for each in bases)
-    if is_ours and is_required:
+    if is_test_cluster_required():
         raise ImproperlyConfigured(f"{SETTING} forbids using the real cluster: {_CAUSE}")
-    if is_ours and not _has_warned:
-        _has_warned = True
-        news = f"is using the real cluster: {_CAUSE}. To refuse instead, set {SETTING} = True"
-        log.report("kvtwist", news)
+    _check_once(settings.TEST_RUNNER)
 
 
 def _are_tests_running() -> bool:
@@ -73,13 +59,17 @@ def _are_tests_running() -> bool:
 
 
 @cache
-def _imported(name: str) -> futures.Future[Any]:
-    """Import *name* on a new thread, and wait only for a limited time.
+def _check_once(runner: str) -> None:
+    """The caller is the I/O thread, and the runner may import a module that waits for a call."""
+    thread = Thread(target=_warn_if_ours, args=(runner,), name="kvtwist-test-runner")
+    thread.start()
+    thread.join(IMPORT_SECONDS)
 
-    The caller is the I/O thread. The import may need a module that is itself waiting for a call.
-    """
-    pool = futures.ThreadPoolExecutor(1)
-    imported = pool.submit(import_string, name)
-    pool.shutdown(wait=False)
-    futures.wait([imported], IMPORT_SECONDS)
-    return imported
+
+def _warn_if_ours(runner: str) -> None:
+    with suppress(Exception):  # a runner that cannot be imported here may be ours
+        bases = () if runner == _RUNNER else import_string(runner).__mro__
+        if _RUNNER not in {runner, *(f"{each.__module__}.{each.__name__}" for each in bases)}:
+            return
+    advice = f"To refuse instead, set {SETTING} = True"
+    write_record(f"kvtwist is using the real cluster: {_CAUSE}. {advice}", None)

@@ -75,10 +75,8 @@ class Second(First):
 """
 CIRCULAR = """
 from django.core.cache import cache
-from kvtwist.django import unredirected_tests
 from kvtwist.testing.django_runner import KvtwistRunner
 
-unredirected_tests.IMPORT_SECONDS = 0.1
 cache.get("a")
 from clearing import First
 
@@ -143,19 +141,18 @@ class UnredirectedTests(ProjectCase):
     def test_call_command(self):
         code = "import django; django.setup(); from django.core.management import call_command\n"
         code += f"call_command('test', 'clearing', {REPLACED!r})"
-        self.assert_ends(self.python("-c", code, REQUIRE="true"), 1, REFUSAL)
+        self.assert_ends(self.python("-c", code, REQUIRE="true", EARLY=1), 1, REFUSAL)
 
     def test_a_runner_whose_module_is_waiting_for_the_cache(self):
         self.assert_clears(self.manage("circular", REPLACED, RUNNER="circular.Runner"), warnings=1)
 
     def test_a_runner_that_cannot_be_imported(self):
-        self.assert_clears(self.manage("clearing", REPLACED, RUNNER="no.Runner"), warnings=0)
-        program = self.manage("clearing", REPLACED, RUNNER="no.Runner", REQUIRE="true")
-        self.assert_ends(program, 1, REFUSAL)
+        self.assert_clears(self.manage("clearing", REPLACED, RUNNER="no.Runner"), warnings=1)
 
     def test_settings_that_name_another_runner(self):
         other = REPLACED.partition("=")[2]
-        self.assert_clears(self.manage("clearing", RUNNER=other, REQUIRE="true"), warnings=0)
+        self.assert_clears(self.manage("clearing", RUNNER=other), warnings=0)
+        self.assert_ends(self.manage("clearing", RUNNER=other, REQUIRE="true"), 1, REFUSAL)
 
     def test_replaced_by_a_subclass(self):
         program = self.manage("clearing", "--testrunner=own.Runner", REQUIRE="true", NODES=1)

@@ -117,7 +117,8 @@ class TaskQueue:
         history, result = self._begin(job), None
         try:
             with self._unknown_tasks.explained():
-                result = self.task_result(job.id, call, history, "RUNNING")
+                find_task(call.task)
+            result = self.task_result(job.id, call, history, "RUNNING")
             self._imported.add(call.task.rpartition(".")[0])
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
