@@ -460,6 +460,7 @@ def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
         ({"OPTIONS": {"keep_event_loops": "no"}}, "True or False"),
         ({"OPTIONS": {"unknown_task_seconds": "15m"}}, "unknown_task_seconds"),
         ({"OPTIONS": {"unknown_task_seconds": True}}, "unknown_task_seconds"),
+        ({"OPTIONS": {"unknown_task_seconds": -1}}, "at least 0"),
         ({"OPTIONS": []}, "expected a dictionary"),
         ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
         ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),

@@ -256,7 +256,12 @@ def _confirm_cancelling(
         confirm_in_cluster(invocation, "cancel", amount, always_waits=True)
 
 
-@data_command(is_write=True, group=queue_group, confirm=_confirm_cancelling)
+@data_command(
+    is_write=True,
+    group=queue_group,
+    confirm=_confirm_cancelling,
+    advice="jobs may have been cancelled. Repeat the command to cancel those that are left",
+)
 @bytes_argument("name")
 @click.argument("job_id", metavar="[ID]", required=False, callback=_id_unless_all)
 @click.option(

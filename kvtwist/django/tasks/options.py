@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Generator, Mapping
 from contextlib import contextmanager
 from inspect import signature
+from math import inf
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
-from kvtwist.api.operations import Duration
+from kvtwist.api.operations import Duration, checked_seconds
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
@@ -51,7 +52,9 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
         _check_type("prefix", options.prefix, str, "a string")
         _check_type("keep_event_loops", options.keep_event_loops, bool, "True or False")
         _check_type("schedules", options.schedules, Mapping, "a dictionary")
-        seconds = checked_delay(options.unknown_task_seconds, "unknown_task_seconds")
+        seconds = checked_seconds("unknown_task_seconds", options.unknown_task_seconds)
+        if not 0 <= seconds < inf:
+            raise ValueError(f"unknown_task_seconds is finite and at least 0, not {seconds:g}")
         _, policy = checked_queue(
             f"{options.prefix}default",
             options.attempts_max,
