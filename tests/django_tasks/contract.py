@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
@@ -27,6 +26,7 @@ from django.test import override_settings
 from freezegun import freeze_time
 from opentelemetry.sdk.trace import TracerProvider
 
+from kvtwist.blocking import Job
 from kvtwist.blocking.log import thread_log
 from kvtwist.django.management.commands import kvworker
 from kvtwist.django.tasks import KvtwistBackend, loops
@@ -402,23 +402,29 @@ def test_a_job_calls_only_tasks(jobs):
         assert error in jobs.show(each).error
 
 
-def put_unknown(jobs, name="new", age_seconds=0, **times):
-    times = {"enqueued_at": time.time() - age_seconds, **times}
-    return jobs.put(encoded(Call(f"{shop.__name__}.{name}", [], {}, **times)))
+@pytest.fixture
+def put_unknown(jobs):
+    def put(age_seconds=0, due_seconds_ago=None):
+        run_after = due_seconds_ago and now.timestamp() - due_seconds_ago
+        call = Call(f"{shop.__name__}.new", [], {}, now.timestamp() - age_seconds, run_after)
+        return jobs.put(encoded(call))
+
+    with freeze_time(now := datetime(2024, 1, 1, tzinfo=UTC)):
+        yield put
 
 
-def test_an_unknown_task_fails_by_default_and_names_the_option(jobs):
-    job = put_unknown(jobs)
+def test_an_unknown_task_fails_by_default_and_names_the_option(jobs, put_unknown):
+    job = put_unknown()
     drain()
     assert jobs.show(job).state == "dead"
     assert re.search("InvalidTask: cannot import.*unknown_task_seconds", jobs.show(job).error)
 
 
 @pytest.mark.parametrize("strict", [False, True])
-def test_an_old_worker_leaves_a_new_task_to_the_others(strict, jobs, caplog, monkeypatch):
+def test_an_old_worker_leaves_a_new_task_to_others(strict, jobs, put_unknown, caplog, monkeypatch):
     with with_backend(OPTIONS={"unknown_task_seconds": 900, "strict_attempts": strict}):
         shop.echo.enqueue()  # from now on, a claim in this module also stores a history
-        ids = [put_unknown(jobs, age_seconds=6) for _ in range(5)]
+        ids = [put_unknown(age_seconds=6) for _ in range(5)]
         known = shop.echo.enqueue()
         drain()
         assert outcome(known) == ("SUCCESSFUL", 1, [])
@@ -434,15 +440,17 @@ def test_an_old_worker_leaves_a_new_task_to_the_others(strict, jobs, caplog, mon
             assert outcome(result) == ("SUCCESSFUL", 1, [])
 
 
-def test_an_unknown_task_waits_longer_with_its_age_and_then_fails(jobs):
+def test_an_unknown_task_waits_longer_with_its_age_and_then_fails(jobs, put_unknown, monkeypatch):
+    def release(job, seconds):
+        pauses[job.id] = seconds
+
+    pauses = {}
+    monkeypatch.setattr(Job, "release", release)
     with with_backend(OPTIONS={"unknown_task_seconds": timedelta(minutes=15)}):
-        ids = [put_unknown(jobs, age_seconds=each) for each in (60, 600, 870, 901)]
-        ids.append(put_unknown(jobs, age_seconds=86_400, run_after=time.time() - 60))
-        began = time.time()
+        ids = [*map(put_unknown, (0, 60, 600, 880, 900)), put_unknown(86_400, due_seconds_ago=10)]
         drain()
-    *young, old, late = map(jobs.show, ids)
-    pauses = [round((each.due_at - began) / 30) * 30 for each in (*young, late)]
-    assert pauses == [30, 60, 30, 30]
+    assert [*map(pauses.get, ids)] == [1, 30, 60, 20, None, 5]
+    old = jobs.show(ids[4])
     assert old.state == "dead" and "older than unknown_task_seconds (900)" in old.error
 
 
