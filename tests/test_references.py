@@ -60,9 +60,6 @@ class ReferenceTests(SynchronousTestCase):
             edited = edited.replace(words, f"{words} EDITED")
         self.assertEqual(wrappers.rewritten(path, edited), kept)
 
-    def test_alerts(self):
-        self.assert_current("operations/monitoring")
-
     def test_internal_methods(self):
         self.assert_current("internals/client")
 

@@ -42,7 +42,7 @@ from tests.web.test_node import HTTP_PORT, get
 
 PAGES = (
     *("reference/configuration", "reference/kvcli", "reference/api", "reference/metrics"),
-    *("operations/monitoring", "internals/events", "internals/client"),
+    *("internals/events", "internals/client"),
 )
 BLOCK = re.compile(r"(<!-- generated: (.*?) -->\n)(.*?)(<!-- end -->)", re.S)
 
@@ -247,8 +247,8 @@ def alerts():
     rows = []
     for rule in ALERTS.read_text().split("- alert: ")[1:]:
         facts = dict(re.findall(r"(?m)^ +(\w+): (.*)", rule))
-        runbook = facts["runbook"].strip('"').removeprefix("docs/operations/")
-        name = f"[{code(rule.split()[0])}]({runbook})"
+        runbook = facts["runbook"].strip('"').removeprefix("docs/")
+        name = f"[{code(rule.split()[0])}](../{runbook})"
         rows.append((name, facts["severity"], facts.get("for", ""), BY_HAND))
     return ("alert", "severity", "for", "fires when"), rows
 
