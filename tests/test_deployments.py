@@ -5,13 +5,16 @@ programs. `tests.processes.test_deployment`, `test_containers` and `tests.vm` ru
 """
 
 import configparser
+import os
 import re
+import shlex
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
 import yaml
-from twisted.trial.unittest import SynchronousTestCase
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist import __version__
 from tests.manual import DOCS, block, blocks_by_section
@@ -31,6 +34,19 @@ for name in kvcli docker kubectl systemctl ssh scp curl runuser mv sed; do
     eval "$name() { called $name \\"\\$@\\"; }"
 done
 """
+FOR_SCRIPTS = """
+touch admin.pem; ln -s CONTRIB contrib; unset -f sed
+kvcli() {
+    called kvcli "$@" || return
+    [[ $1 != check ]] || echo "is sound: 1 key of 16 partitions, from cluster 1"
+}
+ssh() {
+    called ssh "$1" "${2##*'"$@"'}" || return
+    [[ $2 != *"'prepare_restore'"* ]] || echo kv1:8001,kv2:8001,kv3:8001
+}
+export -f called kvcli ssh curl
+""".replace("CONTRIB", shlex.quote(str(CONTRIB)))
+"""Shows a call on a host without the text of host.sh, which the deployment's own test runs."""
 
 
 def calls(script, failing="^$", digest="0123"):
@@ -40,7 +56,7 @@ def calls(script, failing="^$", digest="0123"):
         Path(directory, "restore.backup").touch()
         script = re.sub("/(etc|var/lib)/kvtwist", ".", script)
         variables = {"FAILING": failing, "BACKUP": "restore.backup", "DIGEST": digest}
-        variables["HOSTS"] = "kv1 kv2 kv3"
+        variables["PATH"] = os.defpath
         command = ("bash", "--norc", "-c", STAND_INS + script)
         done = subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True)
     return done.stdout
@@ -61,7 +77,10 @@ class Properties:
 
     :cvar stops, waits: patterns for the commands that stop a node, and that wait for its probe.
     :cvar allows_bootstrap: a pattern for the command that removes ``join`` in a restore.
+    :cvar restores: a pattern for the command that makes a data directory from the backup.
     """
+
+    restores = "restore - "
 
     def test_the_probe_needs_the_data(self):
         self.assertIn("/health/ready?caught-up", self.probe)
@@ -81,7 +100,7 @@ class Properties:
         self.assertEqual(calls(self.rolling_restart, self.waits).count(self.stops), 1)
 
     def test_a_second_bootstrap_is_ruled_out(self):
-        self.assertRegex(self.bootstrap, "KVNODE_JOIN|join =")
+        self.assertRegex(self.bootstrap, "KVNODE_JOIN|add_join")
 
     def test_backups_spare_other_clusters(self):
         self.assertIn("--keep=7", self.backup)
@@ -101,31 +120,60 @@ class Properties:
     def test_a_failed_restore_allows_no_bootstrap(self):
         script = "".join(self.restore)
         self.assertRegex(calls(script), self.allows_bootstrap)
-        self.assertNotRegex(calls(script, "restore - "), self.allows_bootstrap)
+        self.assertNotRegex(calls(script, self.restores), self.allows_bootstrap)
 
 
 class SystemdTests(Properties, SynchronousTestCase):
-    stops, waits, allows_bootstrap = "systemctl restart", "caught-up", "sed .*join/d"
+    stops, waits, allows_bootstrap = "restart_node", "caught-up", "remove_join"
+    restores = "kv3 .*restore_data"
 
     def setUp(self):
         node, backup = unit("kvtwist")["Service"], unit("kvtwist-backup")["Service"]
         sections = blocks_by_section()
-        self.probe = self.rolling_restart = block(SYSTEMD, self.stops)
+        self.rolling_restart = FOR_SCRIPTS + block(SYSTEMD, "restart.sh")
+        self.probe = calls(self.rolling_restart)
         self.starts_alone = not {"execstartpre", "execstartpost"} & {*node}
         self.keeps_running = (node["Restart"], node["RestartPreventExitStatus"]) == ("always", "0")
-        self.bootstrap = sections["Start"][-1]
+        self.bootstrap = calls(FOR_SCRIPTS + sections["Start"][-1])
         self.backup = backup["ExecStart"]
-        self.backup_peers = block(SYSTEMD, backup["EnvironmentFile"].lstrip("-"))
+        setup = block(SYSTEMD, backup["EnvironmentFile"].lstrip("-"))
+        self.backup_peers = calls(f"{sections['Certificates'][0]}touch backup.pem\n{setup}")
         self.repeats_backups = backup["Restart"] == "on-failure"
-        self.restore = sections["Restore"]
+        self.restore = [FOR_SCRIPTS + each for each in sections["Restore"]]
 
     def test_a_restore_stops_nothing_unless_all_hosts_answer(self):
-        self.assertIn("systemctl stop", calls(self.restore[0]))
-        self.assertNotIn("systemctl stop", calls(self.restore[0], "root@kv3"))
+        self.assertIn("set_data_aside", calls(self.restore[0]))
+        self.assertNotIn("set_data_aside", calls(self.restore[0], "root@kv3"))
 
     def test_only_a_complete_restore_says_so(self):
-        self.assertIn("restored", calls(self.restore[0]))
-        self.assertNotIn("restored", calls(self.restore[0], "restore - "))
+        script = f"exec 2>&1\n{self.restore[0]}"
+        self.assertIn("restored", calls(script))
+        for failing in (self.restores, "status --wait"):
+            self.assertNotIn("restored", calls(script, failing))
+
+    def test_bad_arguments_reach_no_host(self):
+        for arguments, message in (
+            ("restart.sh", "the hosts are missing"),
+            ("restart.sh kv1 kv1", "named twice"),
+            ("restart.sh 'kv1; reboot'", "not a host name"),
+            ("start.sh --timeout=1m kv1", "a number of seconds"),
+            ("start.sh --peers=kv1 kv1", "cannot use --peers"),
+            ("upgrade.sh kvtwist-2.whl kv1", "not a wheel"),
+            ("upgrade.sh kvtwist-1.whl", "the hosts are missing"),
+            ("upgrade.sh --contrib=. kvtwist-1.whl kv1", "has no systemd/kvtwist.service"),
+            ("install.sh kvtwist-1.whl kv4", "--peers must name"),
+            ("install.sh --peers=kv1:8001 kvtwist-1.whl kv1", "not a host name"),
+            ("install.sh --peers=kv1 kvtwist-1.whl kv1", "kv1.pem is missing"),
+        ):
+            script = f"{FOR_SCRIPTS}touch kvtwist-1.whl; contrib/systemd/{arguments} 2>&1"
+            self.assertRegex(calls(script), rf"\A\w+\.sh: .*{message}.*\n\Z")
+
+    def test_the_scripts_pass_shellcheck(self):
+        if shutil.which("shellcheck") is None:
+            raise SkipTest("shellcheck is not installed")
+        command = ("shellcheck", "--external-sources", *CONTRIB.glob("systemd/*.sh"))
+        done = subprocess.run(command, capture_output=True, text=True)
+        self.assertEqual((done.returncode, done.stdout), (0, ""))
 
     def test_failed_starts_are_reported_and_repeated(self):
         for name in ("kvtwist", "kvtwist-proxy@"):

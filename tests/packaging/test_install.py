@@ -262,7 +262,7 @@ class ManualTests(SynchronousTestCase):
     """The manual's commands replace another build of the same version. They install a missing
     dependency, and keep an old one."""
 
-    def assert_replaces(self, page: str) -> None:
+    def assert_replaces(self, script: str) -> None:
         venv, directory = environment(), Path(self.mktemp()).absolute()
         self.addCleanup(venv.uninstall)
         self.addCleanup(venv.install, "--upgrade", "python-dotenv", "cronsim")
@@ -272,20 +272,16 @@ class ManualTests(SynchronousTestCase):
         (directory / "dist").symlink_to(".")
         with zipfile.ZipFile(shutil.copy(venv.wheel, directory), "a") as wheel:
             wheel.writestr("kvtwist/other_build.py", "")
-        script = block(page, "make wheel" if page == "start/install.md" else "pip install")
         commands = re.findall(r"pip install [^&\n]*", script)
         venv.shell("\n".join([f"wheel={venv.wheel.name}", *commands]), directory)
         imports = "kvtwist.other_build, cronsim, importlib.metadata as installed"
         self.assertEqual(venv.evaluate(imports, "installed.version('python-dotenv')"), "1.0.0")
 
     def test_install(self) -> None:
-        self.assert_replaces("start/install.md")
+        self.assert_replaces(block("start/install.md", "make wheel"))
 
     def test_deployment(self) -> None:
-        self.assert_replaces("operations/systemd.md")
-
-    def test_worker(self) -> None:
-        self.assert_replaces("guides/workers.md")
-
-    def test_upgrade(self) -> None:
-        self.assert_replaces("operations/upgrades.md")
+        """The scripts for an installation and an upgrade share this function."""
+        script = (CHECKOUT / "contrib/systemd/host.sh").read_text()
+        function = re.search(r"^install_wheel.*?^}", script, re.S | re.M)[0]
+        self.assert_replaces(function.replace("pip_", "pip ").replace('"$1"', "$wheel"))

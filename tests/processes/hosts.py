@@ -14,7 +14,7 @@ from twisted.trial.unittest import SkipTest
 
 from tests.processes.nodes import CHECKOUT, environment
 
-SECONDS_MAX = 120
+SECONDS_MAX = 600
 
 _BOOT = """
 hostname "$1"

@@ -27,9 +27,8 @@ def start(name):
     if file := service.get("EnvironmentFile"):
         settings += Path(file.removeprefix("-")).read_text().split()
     variables = dict(each.split("=", 1) for each in settings)
-    variables["PYTHONPATH"] = os.environ["PYTHONPATH"]  # this checkout, whichever is installed
     with (
-        open(f"{socket.gethostname()}.log", "a") as log,
+        open(f"{os.environ['LOGS']}/{socket.gethostname()}.log", "a") as log,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
     ):
         manager.bind("\0notify")
@@ -48,6 +47,7 @@ def start(name):
         Path("/run", name).write_text(str(process.pid))
         while not select.select([manager], [], [], 0.1)[0]:
             if process.poll() is not None:
+                Path("/run", name).unlink()
                 sys.exit(f"{name} has failed")
 
 
@@ -61,7 +61,18 @@ def stop(name):
             time.sleep(0.05)
 
 
-if __name__ == "__main__" and sys.argv[1:] != ["daemon-reload"]:
-    *verb, name = sys.argv[1:]
-    act = {"start": start, "enable --now": start, "stop": stop}[" ".join(verb)]
-    act(name if "." in name else f"{name}.service")
+def main(verb, *arguments):
+    names = [each for each in arguments if not each.startswith("-")]
+    if verb == "list-units":
+        for path in (each for pattern in names for each in Path("/run").glob(pattern)):
+            print(path.name, "loaded active running")
+    elif verb == "show":
+        print("active" if Path("/run", f"{names[-1]}.service").exists() else "inactive")
+    elif verb != "daemon-reload":
+        steps = {"start": [start], "enable": [start], "stop": [stop], "restart": [stop, start]}
+        for step in steps[verb]:
+            step(names[0] if "." in names[0] else f"{names[0]}.service")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

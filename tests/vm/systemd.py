@@ -48,9 +48,9 @@ class Systemd(Part):
     def step_bootstrap_the_last_release(self):
         """Its own guide installs it, because today's may have options that it refuses."""
         self.sh("start-hosts")
-        self.follow("Certificates")
         with TemporaryDirectory() as released:
             export(RELEASES[LAST_RELEASE], Path(released))
+            self.follow("Certificates", Path(released, "docs"))
             self.follow("Install", Path(released, "docs"))
         self.follow("Start")
         self.wait_for_probes()
@@ -60,7 +60,7 @@ class Systemd(Part):
 
     def step_upgrade_under_load(self):
         self.start_writer()
-        self.assert_upgrades(block("operations/upgrades.md", "pip install"), "kvcli")
+        self.assert_upgrades(block("operations/upgrades.md", "upgrade.sh"), "kvcli")
         before = self.writer_log()
         self.sh("sleep 2; systemctl stop writer")
         self.assertNotEqual(self.writer_log(), before)
@@ -172,7 +172,6 @@ class Systemd(Part):
         self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist /etc/kvtwist")
         self.follow("Install")
         self.follow("Restore")
-        self.follow("Start")
         self.wait_for_probes()
         keys = {json.loads(line)["key"] for line in self.sh("kvcli export").splitlines()}
         self.assertIn("user/42", keys)

@@ -1,0 +1,148 @@
+# shellcheck shell=bash
+# The steps that run on a host. common.sh sends this text with each call; $0 is the host's name.
+set -euo pipefail
+umask 022
+
+venv=/opt/kvtwist
+config=/etc/kvtwist/node.toml
+installed=$venv/wheel.sha256 # exists only after a complete installation
+upgrading=$venv/upgrading    # exists from the stop of an upgrade until its start has succeeded
+
+fail() { echo "$0: $*" >&2; exit 1; }
+state() { systemctl show --value -p ActiveState kvtwist; }
+has_wheel() { sha256sum < "$1" | cmp -s - $installed; }
+pip_install() { $venv/bin/pip install --quiet --disable-pip-version-check "$@"; }
+
+refuse_units() {
+    local running
+    running=$(systemctl list-units --plain --no-legend --state=active,activating "$@")
+    [[ -z $running ]] || fail "first stop ${running%% *}"
+}
+
+# Prints one line for each option, with commas between the items of a list.
+options() {
+    [[ -f $config ]] || fail "$config is missing: run install.sh first"
+    $venv/bin/python -IS - $config "$@" <<'END'
+import sys, tomllib
+with open(sys.argv[1], "rb") as file:
+    options = tomllib.load(file)
+for value in (options.get(name, "") for name in sys.argv[2:]):
+    print(",".join(value) if isinstance(value, list) else value)
+END
+}
+
+receive_wheel() { cat > "$1"; }
+receive_contrib() { mkdir -p contrib && tar -C contrib --no-same-owner -xf -; }
+
+install_wheel() {
+    rm -f $installed
+    [[ -x $venv/bin/pip ]] || python3 -m venv $venv
+    # pip would keep another build of the same version. The second call adds only missing dependencies.
+    pip_install --force-reinstall --no-deps "$1"
+    pip_install "$1"
+    $venv/bin/twistd --help > /dev/null # writes Twisted's plugin cache, which the service cannot do
+    sha256sum < "$1" > $installed
+}
+
+install_units() {
+    install -m 644 contrib/systemd/kvtwist* /etc/systemd/system/
+    systemctl daemon-reload
+}
+
+# install_node WHEEL PEERS < CERTIFICATE
+install_node() {
+    if ! has_wheel "$1"; then
+        [[ $(state) =~ ^(inactive|failed)$ ]] || fail "a node runs from another wheel: use upgrade.sh"
+        refuse_units 'kvtwist@*'
+        install_wheel "$1" < /dev/null
+    fi
+    getent passwd kvtwist > /dev/null || useradd --system --user-group --shell /usr/sbin/nologin kvtwist
+    install -d -m 750 -g kvtwist /etc/kvtwist
+    install -m 600 -o kvtwist /dev/stdin /etc/kvtwist/new.pem
+    [[ -s /etc/kvtwist/new.pem ]] || fail "the certificate is empty"
+    mv /etc/kvtwist/{new,node}.pem
+    install_units
+    if [[ -e $config ]]; then
+        echo "$0: $config stays as it is" >&2
+        return
+    fi
+    cat > $config.new <<END
+addr = '0.0.0.0:8001'
+advertise = '$0:8001'
+peers = ['${2//,/:8001\', \'}:8001']
+http = '0.0.0.0:8101'
+cert = 'node.pem'
+data-dir = '/var/lib/kvtwist/data'
+groups = 'auto'
+shared-log-bytes-max = '1GiB'
+END
+    mv $config.new $config
+}
+
+start_node() { systemctl enable --quiet --now kvtwist; }
+restart_node() { systemctl restart kvtwist; }
+
+add_join() {
+    local peers
+    ! grep -q '^join *=' $config || return 0
+    peers=$(options peers)
+    sed -i "1i join = ['${peers%%,*}']" $config
+}
+
+remove_join() { sed -i '/^join *=/d' $config; }
+
+# Prints "stopped" if an upgrade has left the node so, "upgraded" if it has the wheel $1, or "old".
+prepare_upgrade() {
+    [[ -x $venv/bin/pip ]] || fail "kvtwist is not installed: run install.sh"
+    refuse_units 'kvtwist@*'
+    if [[ ! -e $upgrading ]] && has_wheel "$1"; then
+        echo upgraded
+        return
+    fi
+    pip_install --dry-run "$1" >&2
+    if [[ -e $upgrading && $(state) != active ]]; then echo stopped; else echo old; fi
+}
+
+upgrade_node() {
+    touch $upgrading
+    systemctl stop kvtwist
+    install_wheel "$1"
+    install_units
+    systemctl start kvtwist
+    rm $upgrading
+}
+
+# Prints the options `peers` and `partitions`, unless a restore cannot work here.
+prepare_restore() {
+    local found advertise data
+    refuse_units 'kvtwist@*' 'kvworker*'
+    found=$(options advertise data-dir)
+    { read -r advertise; read -r data || true; } <<< "$found"
+    [[ $advertise == "$0:8001" ]] || fail "$config must have advertise = '$0:8001'"
+    [[ $data == /* ]] || fail "$config must have an absolute data-dir"
+    ! mountpoint -q "$data" || fail "cannot rename $data, because it is a mount point"
+    [[ ! -L $data ]] || fail "data-dir is a symbolic link: put its target into $config"
+    options peers partitions
+}
+
+# With `join`, the empty node cannot create a cluster, even if the host reboots now.
+set_data_aside() {
+    local data
+    data=$(options data-dir)
+    data=${data%/}
+    add_join
+    systemctl stop kvtwist
+    [[ ! -e $data ]] || mv -T "$data" "$data.old-$1"
+}
+
+# restore_data DIGEST PARTITIONS < BACKUP
+restore_data() {
+    local data
+    data=$(options data-dir)
+    install -d -m 700 -o kvtwist -g kvtwist "$data"
+    cd /
+    runuser -u kvtwist -- $venv/bin/kvcli restore - --id="$0" --data-dir="$data" \
+        --digest="$1" --partitions="$2" > /dev/null
+}
+
+"$@"

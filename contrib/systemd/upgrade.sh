@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Usage: upgrade.sh [--contrib=DIR] [--timeout=SECONDS] WHEEL HOST...
+#
+# Installs another release on the nodes, one at a time. It stops no node while another one is down
+# or behind. It skips the hosts that have WHEEL, and begins with a node that it has left stopped.
+#
+#   --contrib  the contrib/ of the wheel's release; by default the one with this script
+#   --timeout  of each wait; by default 600
+
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "$0")/common.sh"
+
+read_arguments 'contrib timeout' "$@"
+wheel=${operands[0]} hosts=("${operands[@]:1}")
+check_release "$wheel"
+check_hosts "${operands[@]:1}"
+check_kvcli
+
+begin
+states=()
+for host in "${hosts[@]}"; do
+    say "checking $host"
+    copy_release "$wheel"
+    state=$(on_host prepare_upgrade "${wheel##*/}")
+    [[ $state =~ ^(stopped|upgraded|old)$ ]] || fail "$host has answered: $state"
+    states+=("$state")
+done
+for state in stopped upgraded old; do
+    for index in "${!hosts[@]}"; do
+        [[ ${states[index]} == "$state" ]] || continue
+        host=${hosts[index]}
+        [[ $state != old ]] || wait_for_cluster
+        [[ $state == upgraded ]] || on_host upgrade_node "${wheel##*/}"
+        wait_for_node
+    done
+done
+say "upgraded"
