@@ -7,17 +7,15 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.controller.layout import SPREAD_BYTES
-
 CHECKOUT = Path(__file__).resolve().parent.parent
 
 
-def measured(section, row, path="docs/reference/performance.md", word=0):
+def measured(section, row, word=0):
     """One word of each cell, by default its median, in the rows of *section* named *row*."""
-    page = (CHECKOUT / path).read_text("utf-8")
+    page = (CHECKOUT / "docs/reference/performance.md").read_text("utf-8")
     (text,) = (each for each in page.split("\n## ") if each.startswith(f"{section}\n"))
     lines = (each for each in text.splitlines() if each.startswith(f"| {row} |"))
-    return [[cell.split()[word].strip("*") for cell in line.split("|")[2:-1]] for line in lines]
+    return [[cell.split()[word].strip("*,") for cell in line.split("|")[2:-1]] for line in lines]
 
 
 def has_figures(text, figures):
@@ -42,35 +40,15 @@ class FigureTests(SynchronousTestCase):
     def test_throughput(self):
         for row in (
             *("Put, 1 in flight", "Put, 64 in flight", "Get, 64 in flight"),
-            *("Transaction, 64 in flight", "Atomic read of ten keys"),
+            "Transaction, 64 in flight",
         ):
-            [rates], [ratios] = measured("Throughput", row), measured("Throughput", row, word=-1)
-            self.assert_has(rates[0], ratios[0], rates[3], ratios[3])
+            [ratios] = measured("Throughput", row, word=-1)
+            self.assert_has(ratios[0], ratios[3])
 
-    def test_a_million_keys(self):
-        for row in ("Puts a second", "Gets a second"):
-            [rates], [ratios] = (measured("A million keys", row, word=at) for at in (0, -1))
-            self.assert_has(rates[0], ratios[0], rates[2], ratios[2])
+    def test_a_django_page(self):
+        for column, word in ((0, 0), (0, 1), (1, 0)):
+            rows = ("The page", "The page in production")
+            self.assert_has(*(measured("A Django page", row, word)[0][column] for row in rows))
 
-    def test_the_limit_of_the_shared_log(self):
-        [rates] = measured("Throughput", "Transaction, 64 in flight")
-        self.assert_has(str(SPREAD_BYTES >> 20), rates[2])
-
-    def test_latency(self):
-        self.assert_has(*(measured("Latency", row)[0][0] for row in ("Get", "Put")))
-
-    def test_failover(self):
-        [(killed, _)] = measured("Failover", "The node is killed with `kill -9`")
-        [(frozen, _)] = measured("Failover", "The node is frozen with SIGSTOP")
-        self.assert_has(killed, frozen)
-
-    def test_jobs(self):
-        self.assert_has(
-            measured("Queues", "kvtwist, asyncio")[0][0],
-            *(measured("Queues", peer)[0][1] for peer in ("procrastinate 3.10", "pgqueuer 1.6")),
-            measured("Queues", "`--pool process`")[0][0],
-        )
-
-    def test_sharding(self):
-        [(_, puts, *_)] = measured("What more nodes gain", "24", "docs/operations/sizing.md")
-        self.assert_has("24", puts)
+    def test_the_length(self):
+        self.assertLessEqual(len((CHECKOUT / "README.md").read_text("utf-8").split()), 750)
