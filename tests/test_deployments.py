@@ -151,6 +151,19 @@ class SystemdTests(Properties, SynchronousTestCase):
         for failing in (self.restores, "status --wait"):
             self.assertNotIn("restored", calls(script, failing))
 
+    def test_a_damaged_backup_is_named(self):
+        script = f"{FOR_SCRIPTS}kvcli() {{ echo is damaged; return 1; }}\n"
+        script += "contrib/systemd/restore.sh --digest=1 restore.backup kv1 2>&1"
+        self.assertEqual(calls(script), "restore.sh: is damaged\n")
+
+    def test_a_restart_first_waits_for_the_calls_of_an_interrupted_run(self):
+        before = calls(self.rolling_restart).partition("status --wait")[0]
+        self.assertEqual(re.findall(r"root@(\w+)", before), ["kv1", "kv2", "kv3"])
+
+    def test_cdpath_changes_nothing(self):
+        restart = self.rolling_restart
+        self.assertEqual(calls(f"export CDPATH=.\n{restart}"), calls(restart))
+
     def test_bad_arguments_reach_no_host(self):
         for arguments, message in (
             ("restart.sh", "the hosts are missing"),
@@ -161,11 +174,14 @@ class SystemdTests(Properties, SynchronousTestCase):
             ("upgrade.sh kvtwist-2.whl kv1", "not a wheel"),
             ("upgrade.sh kvtwist-1.whl", "the hosts are missing"),
             ("upgrade.sh --contrib=. kvtwist-1.whl kv1", "has no systemd/kvtwist.service"),
+            ("upgrade.sh kvtwist-1.whl kvtwist-2.whl kv1", "not a host name"),
+            ("install.sh --peers=kv4 kvtwist-1.whl kv4", "no host of KVTWIST_PEERS"),
             ("install.sh kvtwist-1.whl kv4", "--peers must name"),
             ("install.sh --peers=kv1:8001 kvtwist-1.whl kv1", "not a host name"),
             ("install.sh --peers=kv1 kvtwist-1.whl kv1", "kv1.pem is missing"),
         ):
-            script = f"{FOR_SCRIPTS}touch kvtwist-1.whl; contrib/systemd/{arguments} 2>&1"
+            script = f"{FOR_SCRIPTS}touch kvtwist-1.whl\n"
+            script += f"KVTWIST_PEERS=kv2:8001,kv1:8001 contrib/systemd/{arguments} 2>&1"
             self.assertRegex(calls(script), rf"\A\w+\.sh: .*{message}.*\n\Z")
 
     def test_the_scripts_pass_shellcheck(self):

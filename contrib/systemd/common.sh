@@ -3,8 +3,9 @@
 # by SSH as root. See docs/operations/systemd.md.
 set -euo pipefail
 
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+here=$(CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 contrib=$here/..
+host_script=$(< "$here/host.sh")
 timeout=600
 host=
 export KVTWIST_CERT=${KVTWIST_CERT:-admin.pem}
@@ -43,7 +44,7 @@ check_hosts() {
     local seen=' ' name
     (($#)) || refuse "the hosts are missing"
     for name; do
-        [[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]*$ ]] || refuse "'$name' is not a host name"
+        [[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]*$ && $name != *.whl ]] || refuse "'$name' is not a host name"
         [[ $seen != *" $name "* ]] || refuse "$name is named twice"
         seen+="$name "
     done
@@ -72,7 +73,7 @@ quoted() { printf "'%s' " "$(printf %s "$1" | sed "s/'/'\\\\''/g")"; }
 # Calls a function of host.sh on $host. The lock waits for a call that has outlived a Ctrl-C.
 on_host() {
     local command argument
-    command="flock /run/kvtwist-deploy.lock bash -c $(quoted "$(< "$here/host.sh")") $host "
+    command="flock /run/kvtwist-deploy.lock bash -c $(quoted "$host_script") $host "
     for argument; do command+=$(quoted "$argument"); done
     # shellcheck disable=SC2029 # it is quoted for the host's shell
     ssh "root@$host" "$command"
@@ -87,7 +88,8 @@ copy_release() {
 # It asks the node on $host, so no variable can make it look at another cluster.
 wait_for_cluster() {
     say "waiting until the cluster of $host has all its replicas"
-    kvcli --peers="$host:8001" status --wait --timeout="$timeout" > /dev/null
+    kvcli --peers="$host:8001" status --wait --timeout="$timeout" > /dev/null ||
+        fail "the cluster is not ready: see kvcli status"
 }
 
 wait_for_node() {

@@ -5,12 +5,12 @@ umask 022
 
 venv=/opt/kvtwist
 config=/etc/kvtwist/node.toml
-installed=$venv/wheel.sha256 # exists only after a complete installation
-upgrading=$venv/upgrading    # exists from the stop of an upgrade until its start has succeeded
+installed=$venv/release.sha256 # exists only after a complete installation
 
 fail() { echo "$0: $*" >&2; exit 1; }
 state() { systemctl show --value -p ActiveState kvtwist; }
-has_wheel() { sha256sum < "$1" | cmp -s - $installed; }
+release_hash() { cat "$1" contrib/systemd/kvtwist* | sha256sum; }
+has_release() { release_hash "$1" | cmp -s - $installed; }
 pip_install() { $venv/bin/pip install --quiet --disable-pip-version-check "$@"; }
 
 refuse_units() {
@@ -34,34 +34,31 @@ END
 receive_wheel() { cat > "$1"; }
 receive_contrib() { mkdir -p contrib && tar -C contrib --no-same-owner -xf -; }
 
-install_wheel() {
+# Installs the wheel $1, and the units.
+install_release() {
     rm -f $installed
     [[ -x $venv/bin/pip ]] || python3 -m venv $venv
     # pip would keep another build of the same version. The second call adds only missing dependencies.
     pip_install --force-reinstall --no-deps "$1"
     pip_install "$1"
     $venv/bin/twistd --help > /dev/null # writes Twisted's plugin cache, which the service cannot do
-    sha256sum < "$1" > $installed
-}
-
-install_units() {
     install -m 644 contrib/systemd/kvtwist* /etc/systemd/system/
     systemctl daemon-reload
+    release_hash "$1" > $installed
 }
 
 # install_node WHEEL PEERS < CERTIFICATE
 install_node() {
-    if ! has_wheel "$1"; then
-        [[ $(state) =~ ^(inactive|failed)$ ]] || fail "a node runs from another wheel: use upgrade.sh"
+    if ! has_release "$1"; then
+        [[ $(state) =~ ^(inactive|failed)$ ]] || fail "a node runs from another wheel or with other units: use upgrade.sh"
         refuse_units 'kvtwist@*'
-        install_wheel "$1" < /dev/null
+        install_release "$1" < /dev/null
     fi
     getent passwd kvtwist > /dev/null || useradd --system --user-group --shell /usr/sbin/nologin kvtwist
     install -d -m 750 -g kvtwist /etc/kvtwist
     install -m 600 -o kvtwist /dev/stdin /etc/kvtwist/new.pem
     [[ -s /etc/kvtwist/new.pem ]] || fail "the certificate is empty"
     mv /etc/kvtwist/{new,node}.pem
-    install_units
     if [[ -e $config ]]; then
         echo "$0: $config stays as it is" >&2
         return
@@ -89,27 +86,31 @@ add_join() {
     sed -i "1i join = ['${peers%%,*}']" $config
 }
 
-remove_join() { sed -i '/^join *=/d' $config; }
+remove_join() { sed -Ei '/^(join|replace) *=/d' $config; }
 
-# Prints "stopped" if an upgrade has left the node so, "upgraded" if it has the wheel $1, or "old".
+# Prints "stopped", "upgraded" if the node runs from the wheel $1, or "old".
 prepare_upgrade() {
+    local found
     [[ -x $venv/bin/pip ]] || fail "kvtwist is not installed: run install.sh"
     refuse_units 'kvtwist@*'
-    if [[ ! -e $upgrading ]] && has_wheel "$1"; then
+    found=$(state)
+    if [[ $found == active ]] && has_release "$1"; then
         echo upgraded
         return
     fi
     pip_install --dry-run "$1" >&2
-    if [[ -e $upgrading && $(state) != active ]]; then echo stopped; else echo old; fi
+    if [[ $found == active ]]; then echo old; else echo stopped; fi
 }
 
+# upgrade_node WHEEL STATE
+# Nobody has waited for the cluster before the upgrade of a stopped node.
 upgrade_node() {
-    touch $upgrading
+    local found
+    found=$(state)
+    [[ $2 != stopped || $found != active ]] || fail "the node has started meanwhile"
     systemctl stop kvtwist
-    install_wheel "$1"
-    install_units
+    install_release "$1"
     systemctl start kvtwist
-    rm $upgrading
 }
 
 # Prints the options `peers` and `partitions`, unless a restore cannot work here.
@@ -121,7 +122,7 @@ prepare_restore() {
     [[ $advertise == "$0:8001" ]] || fail "$config must have advertise = '$0:8001'"
     [[ $data == /* ]] || fail "$config must have an absolute data-dir"
     ! mountpoint -q "$data" || fail "cannot rename $data, because it is a mount point"
-    [[ ! -L $data ]] || fail "data-dir is a symbolic link: put its target into $config"
+    [[ ! -L ${data%/} ]] || fail "data-dir is a symbolic link: put its target into $config"
     options peers partitions
 }
 

@@ -18,6 +18,9 @@ check_hosts "${operands[@]:1}"
 [[ $peers =~ ^[^,]+(,[^,]+)*$ ]] || refuse "--peers must name the initial members"
 IFS=, read -ra initial <<< "$peers"
 check_hosts "${initial[@]}"
+# Other peers would create a second cluster.
+[[ -z ${KVTWIST_PEERS:-} || ,${KVTWIST_PEERS// /} =~ ,(${peers//,/|}): ]] ||
+    refuse "--peers has no host of KVTWIST_PEERS. To add a host, keep the cluster's --peers"
 for host in "${hosts[@]}"; do
     [[ -r $host.pem ]] || fail "$host.pem is missing: run kvcli cert node $host"
 done

@@ -13,6 +13,7 @@ check_hosts "${operands[@]}"
 check_kvcli
 
 begin
+for host in "${operands[@]}"; do on_host true; done # an interrupted run may still restart a node
 for host in "${operands[@]}"; do
     wait_for_cluster
     on_host restart_node

@@ -17,8 +17,9 @@ backup=${operands[0]} hosts=("${operands[@]:1}")
 [[ -f $backup ]] || refuse "$backup is not a file"
 check_hosts "${operands[@]:1}"
 check_kvcli
+unset KVTWIST_CLUSTER_ID # each restore makes a new id
 
-checked=$(kvcli check "$backup" --digest="$digest")
+checked=$(kvcli check "$backup" --digest="$digest") || fail "${checked:-cannot use $backup}"
 [[ $checked =~ \ of\ ([0-9,]+)\ partitions?,\ from ]] || fail "cannot read this: $checked"
 in_backup=${BASH_REMATCH[1]//,/}
 
@@ -39,8 +40,9 @@ for name in "${initial[@]}"; do
 done
 
 # A node that went on running would serve the old cluster.
-members=$(IFS=,; kvcli --peers="${hosts[*]/%/:8001}" member list --json 2> /dev/null) || true
-[[ -n $members ]] || say "no node answers, so nothing confirms that you have named all hosts"
+addresses=$(printf ,%s:8001 "${hosts[@]}")
+members=$(kvcli --peers="${addresses#,}" member list --json) || true
+[[ $members == *'"liveness"'* ]] || say "cannot list the members, so nothing confirms that you have named all hosts"
 while read -r name; do
     [[ " ${hosts[*]} " == *" $name "* ]] || fail "the member $name is alive, so it must be among the hosts"
 done < <(sed -n 's/^{"name": "\([^"]*\)".*"liveness": "alive".*/\1/p' <<< "$members")
@@ -57,6 +59,5 @@ done
 for host in "${initial[@]}"; do on_host remove_join; done
 
 trap - EXIT
-unset KVTWIST_CLUSTER_ID # the restored cluster has a new id
 "$here/start.sh" --timeout="$timeout" "${hosts[@]}"
 say "restored"

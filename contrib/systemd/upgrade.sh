@@ -2,7 +2,8 @@
 # Usage: upgrade.sh [--contrib=DIR] [--timeout=SECONDS] WHEEL HOST...
 #
 # Installs another release on the nodes, one at a time. It stops no node while another one is down
-# or behind. It skips the hosts that have WHEEL, and begins with a node that it has left stopped.
+# or behind. It skips the hosts that have WHEEL, and begins with any node that is stopped.
+# So if a release starts, but does not work, stop that node, and pass the old wheel.
 #
 #   --contrib  the contrib/ of the wheel's release; by default the one with this script
 #   --timeout  of each wait; by default 600
@@ -30,7 +31,7 @@ for state in stopped upgraded old; do
         [[ ${states[index]} == "$state" ]] || continue
         host=${hosts[index]}
         [[ $state != old ]] || wait_for_cluster
-        [[ $state == upgraded ]] || on_host upgrade_node "${wheel##*/}"
+        [[ $state == upgraded ]] || on_host upgrade_node "${wheel##*/}" "$state"
         wait_for_node
     done
 done

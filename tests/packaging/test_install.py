@@ -283,5 +283,5 @@ class ManualTests(SynchronousTestCase):
     def test_deployment(self) -> None:
         """The scripts for an installation and an upgrade share this function."""
         script = (CHECKOUT / "contrib/systemd/host.sh").read_text()
-        function = re.search(r"^install_wheel.*?^}", script, re.S | re.M)[0]
+        function = re.search(r"^install_release.*?^}", script, re.S | re.M)[0]
         self.assert_replaces(function.replace("pip_", "pip ").replace('"$1"', "$wheel"))

@@ -140,6 +140,13 @@ class PageTests(SynchronousTestCase):
         self.assertEqual(self.pids()[2], before[2])
         self.assert_serves("kv2", INITIAL)
 
+        # The operator has stopped a node that did not work, and the units differ.
+        self.at_desk("ssh root@kv3 systemctl stop kvtwist; cp -rL contrib other")
+        self.at_desk("echo '# other' >> other/systemd/kvtwist.service")
+        self.at_desk(f"{SCRIPTS}/upgrade.sh --contrib=other {self.wheel.name} kv3")
+        self.hosts.run("kv3", "grep -x '# other' /etc/systemd/system/kvtwist.service")
+        self.assert_serves("kv3", INITIAL)
+
     def restore(self, cluster_id):
         self.follow("Back up")
         self.at_desk("kvcli put after-the-backup lost")
