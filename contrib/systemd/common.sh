@@ -64,7 +64,7 @@ check_kvcli() {
 begin() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    trap '(($? == 0)) || say "stopped${host:+ at $host}. Remove the cause, and run the script again"' EXIT
+    trap '(($? == 0)) || say "stopped${host:+ at $host}. When you are ready, run ${0##*/} again"' EXIT
 }
 
 quoted() { printf "'%s' " "$(printf %s "$1" | sed "s/'/'\\\\''/g")"; }
@@ -89,7 +89,18 @@ copy_release() {
 wait_for_cluster() {
     say "waiting until the cluster of $host has all its replicas"
     kvcli --peers="$host:8001" status --wait --timeout="$timeout" > /dev/null ||
-        fail "the cluster is not ready: see kvcli status"
+        fail "$host or its cluster is not ready: see kvcli status"
+}
+
+# Prints each member that is alive and is not among the arguments, after a space.
+unnamed_members() {
+    local addresses members name
+    addresses=$(printf ,%s:8001 "$@")
+    members=$(kvcli --peers="${addresses#,}" member list --json) || true
+    [[ $members == *'"liveness"'* ]] || say "cannot list the members, so nothing confirms that you have named all hosts"
+    sed -n 's/^{"name": "\([^"]*\)".*"liveness": "alive".*/\1/p' <<< "$members" | while read -r name; do
+        [[ " $* " == *" $name "* ]] || printf ' %s' "$name"
+    done
 }
 
 wait_for_node() {

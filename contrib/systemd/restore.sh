@@ -40,12 +40,8 @@ for name in "${initial[@]}"; do
 done
 
 # A node that went on running would serve the old cluster.
-addresses=$(printf ,%s:8001 "${hosts[@]}")
-members=$(kvcli --peers="${addresses#,}" member list --json) || true
-[[ $members == *'"liveness"'* ]] || say "cannot list the members, so nothing confirms that you have named all hosts"
-while read -r name; do
-    [[ " ${hosts[*]} " == *" $name "* ]] || fail "the member $name is alive, so it must be among the hosts"
-done < <(sed -n 's/^{"name": "\([^"]*\)".*"liveness": "alive".*/\1/p' <<< "$members")
+unnamed=$(unnamed_members "${hosts[@]}")
+[[ -z $unnamed ]] || fail "these members are alive, so they must be among the hosts:$unnamed"
 
 time=$(date +%FT%T)
 for host in "${hosts[@]}"; do

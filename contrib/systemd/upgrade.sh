@@ -31,8 +31,12 @@ for state in stopped upgraded old; do
         [[ ${states[index]} == "$state" ]] || continue
         host=${hosts[index]}
         [[ $state != old ]] || wait_for_cluster
-        [[ $state == upgraded ]] || on_host upgrade_node "${wheel##*/}" "$state"
+        if [[ $state != upgraded ]]; then
+            say "stopping $host, which stays down until its installation has ended"
+            on_host upgrade_node "${wheel##*/}" "$state"
+        fi
         wait_for_node
     done
 done
-say "upgraded"
+unnamed=$(unnamed_members "${hosts[@]}")
+say "upgraded ${hosts[*]}${unnamed:+, but not$unnamed}"

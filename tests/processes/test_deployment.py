@@ -143,7 +143,8 @@ class PageTests(SynchronousTestCase):
         # The operator has stopped a node that did not work, and the units differ.
         self.at_desk("ssh root@kv3 systemctl stop kvtwist; cp -rL contrib other")
         self.at_desk("echo '# other' >> other/systemd/kvtwist.service")
-        self.at_desk(f"{SCRIPTS}/upgrade.sh --contrib=other {self.wheel.name} kv3")
+        said = self.at_desk(f"{SCRIPTS}/upgrade.sh --contrib=other {self.wheel.name} kv3 2>&1")
+        self.assertIn("upgraded kv3, but not kv1 kv2", said)
         self.hosts.run("kv3", "grep -x '# other' /etc/systemd/system/kvtwist.service")
         self.assert_serves("kv3", INITIAL)
 
@@ -157,7 +158,7 @@ class PageTests(SynchronousTestCase):
         (printed,), before = self.sections["Restore"], self.pids(ALL)
         self.followed.add("Restore")
         restore = printed.replace("kv3", "kv3 kv4")
-        self.refuses(printed, "the member kv4 is alive")
+        self.refuses(printed, "must be among the hosts: kv4")
         self.refuses(printed.replace("kv3", "kv4"), "kv3 is in the peers")
         self.refuses(restore.replace("$DIGEST", "0" * 64), "digest")
         config = "/etc/kvtwist/node.toml"
