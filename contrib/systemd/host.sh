@@ -83,10 +83,14 @@ add_join() {
     local peers
     ! grep -q '^join *=' $config || return 0
     peers=$(options peers)
-    sed -i "1i join = ['${peers%%,*}']" $config
+    if [[ $peers == "$0:8001" ]]; then
+        echo "$0: the only initial member gets no join. When there are other members, set its join to one of them" >&2
+    else
+        sed -i "1i join = ['${peers%%,*}']" $config
+    fi
 }
 
-remove_join() { sed -Ei '/^(join|replace) *=/d' $config; }
+remove_join() { sed -i '/^join *=/d' $config; }
 
 # Prints "stopped", "upgraded" if the node runs from the wheel $1, or "old".
 prepare_upgrade() {
@@ -132,6 +136,7 @@ set_data_aside() {
     data=$(options data-dir)
     data=${data%/}
     add_join
+    sed -i '/^replace *=/d' $config # the restored cluster has no member to replace
     systemctl stop kvtwist
     [[ ! -e $data ]] || mv -T "$data" "$data.old-$1"
 }

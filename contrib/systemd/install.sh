@@ -20,7 +20,7 @@ IFS=, read -ra initial <<< "$peers"
 check_hosts "${initial[@]}"
 # Other peers would create a second cluster.
 [[ -z ${KVTWIST_PEERS:-} || ,${KVTWIST_PEERS// /} =~ ,(${peers//,/|}): ]] ||
-    refuse "--peers has no host of KVTWIST_PEERS. To add a host, keep the cluster's --peers"
+    refuse "--peers has no host of KVTWIST_PEERS. To add a host, keep the cluster's --peers. For another cluster, unset KVTWIST_PEERS"
 for host in "${hosts[@]}"; do
     [[ -r $host.pem ]] || fail "$host.pem is missing: run kvcli cert node $host"
 done

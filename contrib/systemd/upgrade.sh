@@ -2,7 +2,7 @@
 # Usage: upgrade.sh [--contrib=DIR] [--timeout=SECONDS] WHEEL HOST...
 #
 # Installs another release on the nodes, one at a time. It stops no node while another one is down
-# or behind. It skips the hosts that have WHEEL, and begins with any node that is stopped.
+# or behind. It skips the hosts that have WHEEL, and first upgrades and starts any stopped nodes.
 # So if a release starts, but does not work, stop that node, and pass the old wheel.
 #
 #   --contrib  the contrib/ of the wheel's release; by default the one with this script
@@ -35,8 +35,9 @@ for state in stopped upgraded old; do
             say "stopping $host, which stays down until its installation has ended"
             on_host upgrade_node "${wheel##*/}" "$state"
         fi
-        wait_for_node
+        # Stopped nodes may need each other for a majority, so all of them start before the first wait.
+        if [[ $state == stopped ]]; then states[index]=upgraded; else wait_for_node; fi
     done
 done
 unnamed=$(unnamed_members "${hosts[@]}")
-say "upgraded ${hosts[*]}${unnamed:+, but not$unnamed}"
+say "upgraded ${hosts[*]}${unnamed:+. These members are alive, but were not named:$unnamed}"

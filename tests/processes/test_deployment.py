@@ -114,6 +114,13 @@ class PageTests(SynchronousTestCase):
         self.assertNotEqual(self.assert_serves("kv4", ALL), before)
         self.assertEqual({*self.sections}, self.followed)
 
+    def test_a_cluster_of_one_host_starts_again(self):
+        self.follow("Certificates")
+        self.at_desk(f"{SCRIPTS}/install.sh --peers=kv1 {self.wheel.name} kv1")
+        self.assertIn("gets no join", self.at_desk(f"{SCRIPTS}/start.sh kv1 2>&1"))
+        self.at_desk(f"kvcli put color green; {SCRIPTS}/restart.sh kv1")
+        self.assertEqual(self.at_desk("kvcli get color"), "green\n")
+
     def restart(self):
         self.at_desk("ssh root@kv3 systemctl stop kvtwist")
         before = self.pids()
@@ -144,9 +151,14 @@ class PageTests(SynchronousTestCase):
         self.at_desk("ssh root@kv3 systemctl stop kvtwist; cp -rL contrib other")
         self.at_desk("echo '# other' >> other/systemd/kvtwist.service")
         said = self.at_desk(f"{SCRIPTS}/upgrade.sh --contrib=other {self.wheel.name} kv3 2>&1")
-        self.assertIn("upgraded kv3, but not kv1 kv2", said)
+        self.assertIn("upgraded kv3. These members are alive, but were not named: kv1 kv2", said)
         self.hosts.run("kv3", "grep -x '# other' /etc/systemd/system/kvtwist.service")
         self.assert_serves("kv3", INITIAL)
+
+        # The first node that starts has no majority.
+        self.at_desk("for each in kv1 kv2 kv3; do ssh root@$each systemctl stop kvtwist; done")
+        self.at_desk(f"{SCRIPTS}/upgrade.sh --timeout=60 {self.wheel.name} kv1 kv2 kv3")
+        self.assert_serves("kv1", INITIAL)
 
     def restore(self, cluster_id):
         self.follow("Back up")
@@ -172,6 +184,7 @@ class PageTests(SynchronousTestCase):
             self.hosts.run("kv4", repair)
         self.assertEqual(self.pids(ALL), before)
 
+        self.hosts.run("kv4", f"echo replace = true >> {config}")  # the new cluster would refuse it
         self.refuses(f"export CUT_OFF=root@kv2\n{restore}", "stopped at kv2")
         self.hosts.run("kv4", "ls -d /var/lib/kvtwist/data.old-*")
         self.assert_cannot_bootstrap(ALL)
