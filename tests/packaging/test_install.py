@@ -164,7 +164,9 @@ class WheelContentTests(SynchronousTestCase):
         with zipfile.ZipFile(environment().wheel) as wheel:
             metadata = wheel.read(name).decode()
         self.assertIn("Description-Content-Type: text/markdown", metadata)
-        self.assertIn("Continue with the tutorial, or go to the manual.", metadata)
+        self.assertIn(
+            "The manual leads in ten pages from the installation to production.", metadata
+        )
         self.assertEqual(re.findall(r"\]\((?!https://).*|\n!.*", metadata), [])
 
     def test_nothing_else(self) -> None:
