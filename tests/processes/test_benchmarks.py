@@ -87,8 +87,9 @@ class BenchmarkTests(SynchronousTestCase):
 
     def test_a_django_page_has_one_miss(self) -> None:
         output = self.output_of("django_page.py --rounds 1 --seconds 0.05")
-        for store in ("kvtwist", "redis", "postgresql"):
-            self.assertRegex(output, rf"\n{store} +\d.* 1\.00\n")
+        for store in ("kvtwist", "recent", "redis", "postgresql"):
+            for row, misses in (("page", 1), ("no miss", 0)):
+                self.assertRegex(output, rf"\n{row} +{store} .* to \S+ +\S+ +{misses}\.00 ")
 
     def test_idle_connections_and_a_burst(self) -> None:
         idle = self.output_of("connections.py idle --clients 3 --seconds 0.05")

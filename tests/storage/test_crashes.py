@@ -24,7 +24,7 @@ from tests.storage.crashes import CHECKOUT, SECONDS_MAX, Child, kill_many, surve
 from tests.storage.writer import FAILED
 
 KILLS = max(8, scaled(20))
-SLOW_SECONDS = 0.8
+SLOW_SECONDS = 2.0
 SLOW = f"delay_enter={int(SLOW_SECONDS * 1e6)}"
 FIRST_LOG = "000004.log"
 """RocksDB's write-ahead log in a new store."""
