@@ -130,7 +130,8 @@ prepare_restore() {
     options peers partitions
 }
 
-# With `join`, the empty node cannot create a cluster, even if the host reboots now.
+# With `join`, the empty node cannot create a cluster, even if the host reboots now. A cluster's
+# only initial member gets no `join`.
 set_data_aside() {
     local data
     data=$(options data-dir)

@@ -2,7 +2,7 @@
 # Usage: start.sh [--timeout=SECONDS] HOST...
 #
 # Starts the nodes, and waits for their cluster. Then it adds `join` to each node.toml, so that
-# these hosts can never create a second cluster.
+# these hosts can never create a second cluster. A cluster's only initial member gets no `join`.
 #
 #   --timeout  of each wait; by default 600
 
