@@ -1,8 +1,9 @@
 """Calls that need several nodes, while those refuse requests for lack of CPU time."""
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
-from kvtwist.errors import ManyFailed, NotDone
+from kvtwist.errors import ManyFailed, NotDone, NotLeader
+from kvtwist.node.requests.scans import Scans
 from kvtwist.wire.connection.admission_control import AdmissionControl
 from tests.client.test_busy_nodes import BusyCase
 from tests.cluster import MemoryCluster
@@ -62,6 +63,42 @@ class BusyBulkTests(BusyCase):
         for call in self.calls():
             self.result(call)
         self.assertGreater(len({*nodes}), 1)
+
+    def offered_pages(self):
+        """Return a list that receives the arguments of each request for pages."""
+
+        def try_admit(control, caller, name, arguments, size):
+            if name in (b"ScanMany", b"ReadChanges"):
+                offered.append({"name": name, **arguments})
+            return True
+
+        offered = []
+        self.patch(AdmissionControl, "try_admit", try_admit)
+        return offered
+
+    def test_a_node_reads_pages_only_while_their_caller_waits(self):
+        async def first_item(client):
+            return await anext(client.scan("", snapshot=True))
+
+        offered = self.offered_pages()
+        for seconds, timeout_ms in ((0.5, 500), (30, 5000)):
+            offered.clear()
+            self.result(Deferred.fromCoroutine(first_item(self.client.with_timeout(seconds))))
+            self.assertEqual({each["name"] for each in offered}, {b"ScanMany", b"ReadChanges"})
+            for each in offered:
+                self.assertApproximates(each["timeout_ms"] or 0, timeout_ms, 50)
+
+    def test_a_scan_that_was_only_redirected_has_no_priority(self):
+        def redirect(scans, number, wanted):
+            if len(offered) <= self.size:
+                raise NotLeader("it has handed over")
+            return read(scans, number, wanted)
+
+        offered, read = self.offered_pages(), Scans._read
+        self.patch(Scans, "_read", redirect)
+        self.assertEqual(self.result(self.client.count("")), 8)
+        self.assertGreater(len(offered), self.size)
+        self.assertFalse(offered[self.size]["is_continued"])
 
     def test_an_inherited_client_fails_at_once(self):
         for call in self.crowd(10):

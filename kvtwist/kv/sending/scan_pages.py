@@ -22,10 +22,11 @@ from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.call_limit import CallLimit
 from kvtwist.kv.sending.node_calls import NodeCalls
+from kvtwist.kv.sending.retries import whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
+from kvtwist.wire.commands import REQUEST_TIMEOUT_MS, Scan, ScanMany, ScanReverse
 from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
@@ -162,7 +163,7 @@ class ScanPages:
                 self._limit.note_refusal(read)
             raise
         else:
-            read.has_answer = True
+            read.has_answer |= any(isinstance(each, Page) for each in pages)
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
@@ -192,6 +193,12 @@ async def ask_for_pages(
     numbers: Sequence[int],
     seconds: float,
 ) -> list[Paged]:
-    """Send a command whose answer has a page for each of these partitions."""
-    answer = await calls.ask(route, command, arguments | {"numbers": numbers}, seconds, numbers)
+    """Send a command whose answer has a page for each of these partitions.
+
+    Unless *arguments* has a ``timeout_ms``, the node gets its default or *seconds*, whichever is
+    less. Otherwise a busy node would read for callers that have left.
+    """
+    timeout_ms = min(whole_ms(seconds), REQUEST_TIMEOUT_MS)
+    arguments = {"numbers": numbers, "timeout_ms": timeout_ms, **arguments}
+    answer = await calls.ask(route, command, arguments, seconds, numbers)
     return pages_of(answer, len(numbers))
