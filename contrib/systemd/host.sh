@@ -130,15 +130,15 @@ prepare_restore() {
     options peers partitions
 }
 
-# With `join`, the empty node cannot create a cluster, even if the host reboots now. A cluster's
-# only initial member gets no `join`.
+# With `join`, the empty node cannot create a cluster. A cluster's only initial member gets no
+# `join`, so a reboot must not start the node either, until start.sh enables it again.
 set_data_aside() {
     local data
     data=$(options data-dir)
     data=${data%/}
     add_join
     sed -i '/^replace *=/d' $config # the restored cluster has no member to replace
-    systemctl stop kvtwist
+    systemctl disable --quiet --now kvtwist
     [[ ! -e $data ]] || mv -T "$data" "$data.old-$1"
 }
 

@@ -61,6 +61,14 @@ def stop(name):
             time.sleep(0.05)
 
 
+def enable(name):
+    Path("/etc/systemd/system", f"enabled.{name}").touch()
+
+
+def disable(name):
+    Path("/etc/systemd/system", f"enabled.{name}").unlink(missing_ok=True)
+
+
 def main(verb, *arguments):
     names = [each for each in arguments if not each.startswith("-")]
     if verb == "list-units":
@@ -69,7 +77,8 @@ def main(verb, *arguments):
     elif verb == "show":
         print("active" if Path("/run", f"{names[-1]}.service").exists() else "inactive")
     elif verb != "daemon-reload":
-        steps = {"start": [start], "enable": [start], "stop": [stop], "restart": [stop, start]}
+        steps = {"start": [start], "stop": [stop], "restart": [stop, start]}
+        steps |= {"enable": [enable, start], "disable": [disable, stop]}  # always with --now
         for step in steps[verb]:
             step(names[0] if "." in names[0] else f"{names[0]}.service")
 

@@ -188,7 +188,10 @@ class PageTests(SynchronousTestCase):
         self.refuses(f"export CUT_OFF=root@kv2\n{restore}", "stopped at kv2")
         self.hosts.run("kv4", "ls -d /var/lib/kvtwist/data.old-*")
         self.assert_cannot_bootstrap(ALL)
+        starts_at_boot = "test -e /etc/systemd/system/enabled.kvtwist.service"
+        self.hosts.run("kv1", f"if {starts_at_boot}; then exit 1; fi")
         self.hosts.run("kv3", "rm -r /var/lib/kvtwist")  # as on a host that has never run a node
         self.at_desk(restore)
+        self.hosts.run("kv1", starts_at_boot)
         self.assert_cannot_bootstrap(ALL)
         self.exports += "unset KVTWIST_CLUSTER_ID\n"

@@ -172,6 +172,7 @@ class Systemd(Part):
         self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist /etc/kvtwist")
         self.follow("Install")
         self.follow("Restore")
+        self.on("kv1", "systemctl is-enabled kvtwist")
         self.wait_for_probes()
         keys = {json.loads(line)["key"] for line in self.sh("kvcli export").splitlines()}
         self.assertIn("user/42", keys)
