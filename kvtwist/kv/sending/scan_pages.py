@@ -22,11 +22,12 @@ from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.call_limit import CallLimit
 from kvtwist.kv.sending.node_calls import NodeCalls
-from kvtwist.kv.sending.retries import whole_ms
+from kvtwist.kv.sending.retries import GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import REQUEST_TIMEOUT_MS, Scan, ScanMany, ScanReverse
+from kvtwist.wire.connection.admission_control import WAIT_PART
 from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
@@ -53,7 +54,7 @@ class _Read:
     timeout_seconds: float
     trace: Trace
     reading: Deferred[Pages] | None = None
-    has_answer: bool = False
+    has_page: bool = False
 
     def cancel(self, _: Deferred[Pages]) -> None:
         if self.reading is not None:
@@ -152,7 +153,7 @@ class ScanPages:
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
-        if read.has_answer:
+        if read.has_page:
             arguments = arguments | {"is_continued": True}
         try:
             pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
@@ -163,7 +164,7 @@ class ScanPages:
                 self._limit.note_refusal(read)
             raise
         else:
-            read.has_answer |= any(isinstance(each, Page) for each in pages)
+            read.has_page |= any(isinstance(each, Page) for each in pages)
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
@@ -195,10 +196,11 @@ async def ask_for_pages(
 ) -> list[Paged]:
     """Send a command whose answer has a page for each of these partitions.
 
-    Unless *arguments* has a ``timeout_ms``, the node gets its default or *seconds*, whichever is
-    less. Otherwise a busy node would read for callers that have left.
+    A request waits at a busy node for `WAIT_PART` of its ``timeout_ms``. Unless *arguments* has
+    one, that wait ends soon after *seconds* at the latest, so that nothing is read for a caller
+    that has left. An earlier end would refuse scans that could still succeed.
     """
-    timeout_ms = min(whole_ms(seconds), REQUEST_TIMEOUT_MS)
+    timeout_ms = min(whole_ms((seconds + GRACE_SECONDS) / WAIT_PART), REQUEST_TIMEOUT_MS)
     arguments = {"numbers": numbers, "timeout_ms": timeout_ms, **arguments}
     answer = await calls.ask(route, command, arguments, seconds, numbers)
     return pages_of(answer, len(numbers))
