@@ -1,13 +1,11 @@
 """Calls that need several nodes, while those refuse requests for lack of CPU time."""
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError
 
-from kvtwist.errors import ManyFailed, NotDone, NotLeader, Unavailable
-from kvtwist.node.requests.scans import Scans
+from kvtwist.errors import ManyFailed, NotDone
 from kvtwist.wire.connection.admission_control import AdmissionControl
 from tests.client.test_busy_nodes import BusyCase
 from tests.cluster import MemoryCluster
-from tests.durable import DurableCase
 
 KEYS = [*"abcdefgh"]
 
@@ -65,42 +63,6 @@ class BusyBulkTests(BusyCase):
             self.result(call)
         self.assertGreater(len({*nodes}), 1)
 
-    def offered_pages(self):
-        """Return a list that receives the arguments of each request for pages."""
-
-        def try_admit(control, caller, name, arguments, size):
-            if name in (b"ScanMany", b"ReadChanges"):
-                offered.append({"name": name, **arguments})
-            return True
-
-        offered = []
-        self.patch(AdmissionControl, "try_admit", try_admit)
-        return offered
-
-    def test_requests_for_pages_have_a_timeout_from_the_time_left(self):
-        async def first_item(client):
-            return await anext(client.scan("", snapshot=True))
-
-        offered = self.offered_pages()
-        for seconds, timeout_ms in ((0.5, 1800), (30, 5000)):
-            offered.clear()
-            self.result(Deferred.fromCoroutine(first_item(self.client.with_timeout(seconds))))
-            self.assertEqual({each["name"] for each in offered}, {b"ScanMany", b"ReadChanges"})
-            for each in offered:
-                self.assertApproximates(each["timeout_ms"] or 0, timeout_ms, 150)
-
-    def test_a_scan_that_was_only_redirected_has_no_priority(self):
-        def redirect(scans, number, wanted):
-            if len(offered) <= self.size:
-                raise NotLeader("it has handed over")
-            return read(scans, number, wanted)
-
-        offered, read = self.offered_pages(), Scans._read
-        self.patch(Scans, "_read", redirect)
-        self.assertEqual(self.result(self.client.count("")), 8)
-        self.assertGreater(len(offered), self.size)
-        self.assertFalse(offered[self.size]["is_continued"])
-
     def test_an_inherited_client_fails_at_once(self):
         for call in self.crowd(10):
             call.addErrback(lambda _: None)
@@ -112,44 +74,6 @@ class BusyBulkTests(BusyCase):
         self.result(self.client.close())
         for call in calls:
             self.failureResultOf(call, NotDone)
-
-
-class SaturatedDiskTests(DurableCase):
-    size, groups = 3, "each"
-
-    def setUp(self):
-        def init(control, *arguments, **options):
-            real_init(control, *arguments, **options)
-            control._is_engine_full = lambda: self.is_saturated
-
-        def count(scans, *arguments):
-            self.reads += 1
-            return real_count(scans, *arguments)
-
-        real_init, real_count = AdmissionControl.__init__, Scans._count
-        self.is_saturated, self.reads = False, 0
-        self.patch(AdmissionControl, "__init__", init)
-        self.patch(Scans, "_count", count)
-        super().setUp()
-        self.result(self.client.put_many(dict.fromkeys(KEYS, "")))
-
-    def count_after(self, saturated_seconds, timeout_seconds):
-        self.is_saturated = True
-        call = self.client.with_timeout(timeout_seconds).count("")
-        self.cluster.run(saturated_seconds)
-        self.is_saturated = False
-        self.cluster.run(1)
-        return call
-
-    def test_a_scan_waits_for_nearly_all_its_time(self):
-        self.assertEqual(self.successResultOf(self.count_after(0.9, 1)), 8)
-
-    def test_nothing_is_read_after_the_timeout(self):
-        self.failureResultOf(self.count_after(1.3, 1), Unavailable)
-        self.assertEqual(self.reads, 0)
-
-    def test_a_healthy_node_serves_a_scan_with_hardly_any_time(self):
-        self.assertEqual(self.successResultOf(self.count_after(0, 0.001)), 8)
 
 
 class DeadPartitionTests(BusyCase):

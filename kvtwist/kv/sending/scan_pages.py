@@ -22,12 +22,10 @@ from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.call_limit import CallLimit
 from kvtwist.kv.sending.node_calls import NodeCalls
-from kvtwist.kv.sending.retries import GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.commands import REQUEST_TIMEOUT_MS, Scan, ScanMany, ScanReverse
-from kvtwist.wire.connection.admission_control import WAIT_PART
+from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
 from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
@@ -54,7 +52,7 @@ class _Read:
     timeout_seconds: float
     trace: Trace
     reading: Deferred[Pages] | None = None
-    has_page: bool = False
+    has_answer: bool = False
 
     def cancel(self, _: Deferred[Pages]) -> None:
         if self.reading is not None:
@@ -153,7 +151,7 @@ class ScanPages:
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
-        if read.has_page:
+        if read.has_answer:
             arguments = arguments | {"is_continued": True}
         try:
             pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
@@ -164,7 +162,7 @@ class ScanPages:
                 self._limit.note_refusal(read)
             raise
         else:
-            read.has_page |= any(isinstance(each, Page) for each in pages)
+            read.has_answer = True
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
@@ -194,13 +192,6 @@ async def ask_for_pages(
     numbers: Sequence[int],
     seconds: float,
 ) -> list[Paged]:
-    """Send a command whose answer has a page for each of these partitions.
-
-    A request waits at a busy node for `WAIT_PART` of its ``timeout_ms``. Unless *arguments* has
-    one, that wait ends soon after *seconds* at the latest, so that nothing is read for a caller
-    that has left. An earlier end would refuse scans that could still succeed.
-    """
-    timeout_ms = min(whole_ms((seconds + GRACE_SECONDS) / WAIT_PART), REQUEST_TIMEOUT_MS)
-    arguments = {"numbers": numbers, "timeout_ms": timeout_ms, **arguments}
-    answer = await calls.ask(route, command, arguments, seconds, numbers)
+    """Send a command whose answer has a page for each of these partitions."""
+    answer = await calls.ask(route, command, arguments | {"numbers": numbers}, seconds, numbers)
     return pages_of(answer, len(numbers))
