@@ -2,10 +2,12 @@
 
 from twisted.internet.defer import CancelledError
 
-from kvtwist.errors import ManyFailed, NotDone
+from kvtwist.errors import ManyFailed, NotDone, NotLeader, Unavailable
+from kvtwist.node.requests.scans import Scans
 from kvtwist.wire.connection.admission_control import AdmissionControl
 from tests.client.test_busy_nodes import BusyCase
-from tests.cluster import MemoryCluster
+from tests.cluster import CLIENT_IP, MemoryCluster
+from tests.durable import DurableCase
 
 KEYS = [*"abcdefgh"]
 
@@ -63,6 +65,30 @@ class BusyBulkTests(BusyCase):
             self.result(call)
         self.assertGreater(len({*nodes}), 1)
 
+    def offered_pages(self):
+        """Return a list that receives the arguments of each request for pages."""
+
+        def try_admit(control, caller, name, arguments, size):
+            if name == b"ScanMany":
+                offered.append({**arguments})
+            return True
+
+        offered = []
+        self.patch(AdmissionControl, "try_admit", try_admit)
+        return offered
+
+    def test_a_scan_that_was_only_redirected_has_no_priority(self):
+        def redirect(scans, number, wanted):
+            if len(offered) <= self.size:
+                raise NotLeader("it has handed over")
+            return read(scans, number, wanted)
+
+        offered, read = self.offered_pages(), Scans._read
+        self.patch(Scans, "_read", redirect)
+        self.assertEqual(self.result(self.client.count("")), 8)
+        self.assertGreater(len(offered), self.size)
+        self.assertFalse(offered[self.size]["is_continued"])
+
     def test_an_inherited_client_fails_at_once(self):
         for call in self.crowd(10):
             call.addErrback(lambda _: None)
@@ -74,6 +100,51 @@ class BusyBulkTests(BusyCase):
         self.result(self.client.close())
         for call in calls:
             self.failureResultOf(call, NotDone)
+
+
+class SaturatedDiskTests(DurableCase):
+    size, groups = 3, "each"
+
+    def setUp(self):
+        def init(control, *arguments, **options):
+            real_init(control, *arguments, **options)
+            control._is_engine_full = lambda: self.is_saturated
+
+        def count(scans, *arguments):
+            self.reads += 1
+            return real_count(scans, *arguments)
+
+        real_init, real_count = AdmissionControl.__init__, Scans._count
+        self.is_saturated, self.reads = False, 0
+        self.patch(AdmissionControl, "__init__", init)
+        self.patch(Scans, "_count", count)
+        super().setUp()
+        self.result(self.client.put_many(dict.fromkeys(KEYS, "")))
+
+    def saturate_for(self, seconds):
+        self.is_saturated = True
+        self.cluster.network.clock.after(seconds, lambda _: setattr(self, "is_saturated", False), 0)
+
+    def test_a_refused_scan_waits_for_nearly_all_its_time(self):
+        self.saturate_for(2.8)
+        self.assertEqual(self.result(self.client.with_timeout(3).count("")), 8)
+
+    def test_nothing_is_read_for_a_refused_scan_after_its_timeout(self):
+        self.saturate_for(3.25)
+        call = self.client.with_timeout(3).count("")
+        self.cluster.run(5)
+        self.failureResultOf(call, Unavailable)
+        self.assertEqual(self.reads, 0)
+
+    def test_a_client_that_was_blocked_takes_a_late_answer(self):
+        host = self.cluster.network.host(CLIENT_IP)
+        self.saturate_for(1.3)
+        call = self.client.with_timeout(1).count("")
+        self.cluster.run(0.01)
+        host.freeze()
+        self.cluster.run(1.5)
+        host.thaw()
+        self.assertEqual(self.result(call), 8)
 
 
 class DeadPartitionTests(BusyCase):

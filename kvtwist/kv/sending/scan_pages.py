@@ -22,10 +22,12 @@ from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.call_limit import CallLimit
 from kvtwist.kv.sending.node_calls import NodeCalls
+from kvtwist.kv.sending.retries import GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
+from kvtwist.wire.commands import REQUEST_TIMEOUT_MS, Scan, ScanMany, ScanReverse
+from kvtwist.wire.connection.admission_control import WAIT_PART
 from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
@@ -52,7 +54,7 @@ class _Read:
     timeout_seconds: float
     trace: Trace
     reading: Deferred[Pages] | None = None
-    has_answer: bool = False
+    has_page: bool = False
 
     def cancel(self, _: Deferred[Pages]) -> None:
         if self.reading is not None:
@@ -151,8 +153,10 @@ class ScanPages:
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
-        if read.has_answer:
+        if read.has_page:
             arguments = arguments | {"is_continued": True}
+        if self._limit.is_refusing:
+            arguments = arguments | {"timeout_ms": _timeout_ms_under_overload(seconds)}
         try:
             pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
         except UnknownCommand:
@@ -162,7 +166,7 @@ class ScanPages:
                 self._limit.note_refusal(read)
             raise
         else:
-            read.has_answer = True
+            read.has_page |= any(isinstance(each, Page) for each in pages)
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
             some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
@@ -182,6 +186,15 @@ class ScanPages:
             return error
         ends, is_counted = (answer["next_key"], answer["revision"]), arguments.get("count_ms")
         return Page(*checked_columns(answer), *ends, note=len(answer["keys"]) if is_counted else 0)
+
+
+def _timeout_ms_under_overload(seconds: float) -> int:
+    """The ``timeout_ms`` with which a request stops waiting at a node soon after *seconds*.
+
+    So a busy node reads nothing for a caller that has left. Without overload, the longer default
+    is better: a caller whose event loop was blocked still takes a late answer.
+    """
+    return min(whole_ms((seconds + GRACE_SECONDS) / WAIT_PART), REQUEST_TIMEOUT_MS)
 
 
 async def ask_for_pages(
