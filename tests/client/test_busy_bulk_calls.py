@@ -77,7 +77,7 @@ class BusyBulkTests(BusyCase):
         self.patch(AdmissionControl, "try_admit", try_admit)
         return offered
 
-    def test_a_scan_that_was_only_redirected_has_no_priority(self):
+    def has_priority_after_redirects(self):
         def redirect(scans, number, wanted):
             if len(offered) <= self.size:
                 raise NotLeader("it has handed over")
@@ -87,7 +87,15 @@ class BusyBulkTests(BusyCase):
         self.patch(Scans, "_read", redirect)
         self.assertEqual(self.result(self.client.count("")), 8)
         self.assertGreater(len(offered), self.size)
-        self.assertFalse(offered[self.size]["is_continued"])
+        return offered[self.size]["is_continued"]
+
+    def test_a_redirected_scan_has_priority(self):
+        self.assertTrue(self.has_priority_after_redirects())
+
+    def test_a_redirected_scan_of_a_refused_client_has_no_priority(self):
+        for call in self.crowd(0.2):
+            self.result(call)
+        self.assertFalse(self.has_priority_after_redirects())
 
     def test_an_inherited_client_fails_at_once(self):
         for call in self.crowd(10):

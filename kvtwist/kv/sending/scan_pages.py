@@ -45,7 +45,12 @@ Pages: TypeAlias = dict[int, Page]
 
 @dataclass(slots=True, eq=False)
 class _Read:
-    """:ivar changed: the *arguments* that differ from their defaults."""
+    """One read of the next pages.
+
+    :ivar changed: the *arguments* that differ from their defaults.
+    :ivar has_answer: whether a node has answered, if only with redirects.
+    :ivar has_page: whether an answer had a page. A refused client claims priority only then.
+    """
 
     arguments: Values
     changed: Values
@@ -54,6 +59,7 @@ class _Read:
     timeout_seconds: float
     trace: Trace
     reading: Deferred[Pages] | None = None
+    has_answer: bool = False
     has_page: bool = False
 
     def cancel(self, _: Deferred[Pages]) -> None:
@@ -153,9 +159,10 @@ class ScanPages:
     ) -> Sequence[Paged]:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
-        if read.has_page:
+        is_refusing = self._limit.is_refusing
+        if read.has_page if is_refusing else read.has_answer:
             arguments = arguments | {"is_continued": True}
-        if self._limit.is_refusing:
+        if is_refusing:
             arguments = arguments | {"timeout_ms": _timeout_ms_under_overload(seconds)}
         try:
             pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
@@ -166,6 +173,7 @@ class ScanPages:
                 self._limit.note_refusal(read)
             raise
         else:
+            read.has_answer = True
             read.has_page |= any(isinstance(each, Page) for each in pages)
             return pages
         for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
@@ -189,7 +197,7 @@ class ScanPages:
 
 
 def _timeout_ms_under_overload(seconds: float) -> int:
-    """The ``timeout_ms`` with which a request stops waiting at a node soon after *seconds*.
+    """The ``timeout_ms`` that ends the wait at a node soon after *seconds*, at the latest.
 
     So a busy node reads nothing for a caller that has left. Without overload, the longer default
     is better: a caller whose event loop was blocked still takes a late answer.

@@ -41,7 +41,7 @@ from kvtwist.wire.request_kinds import (
 )
 
 WAIT_PART: Final = 1 / 3
-"""Released clients compute the ``timeout_ms`` of their scans from it."""
+"""Clients since 0.10.0 compute the ``timeout_ms`` of their scans from it, so do not change it."""
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
 """A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`."""
 OVERLOAD_SECONDS: Final = 5.0
