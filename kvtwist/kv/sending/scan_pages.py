@@ -48,8 +48,9 @@ class _Read:
     """One read of the next pages.
 
     :ivar changed: the *arguments* that differ from their defaults.
-    :ivar has_answer: whether a node has answered, if only with redirects.
-    :ivar has_page: whether an answer had a page. A refused client claims priority only then.
+    :ivar has_answer: whether a node has answered, if only with errors such as redirects. Then a
+        client that has not been refused sets ``is_continued``, which saves its short scans.
+    :ivar has_page: whether an answer had a page. A refused client sets ``is_continued`` only then.
     """
 
     arguments: Values
@@ -160,7 +161,8 @@ class ScanPages:
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
         is_refusing = self._limit.is_refusing
-        if read.has_page if is_refusing else read.has_answer:
+        is_continued = read.has_page if is_refusing else read.has_answer
+        if is_continued:
             arguments = arguments | {"is_continued": True}
         if is_refusing:
             arguments = arguments | {"timeout_ms": _timeout_ms_under_overload(seconds)}
@@ -197,10 +199,10 @@ class ScanPages:
 
 
 def _timeout_ms_under_overload(seconds: float) -> int:
-    """The ``timeout_ms`` that ends the wait at a node soon after *seconds*, at the latest.
+    """The ``timeout_ms`` with which a busy node reads nothing for a caller that has left.
 
-    So a busy node reads nothing for a caller that has left. Without overload, the longer default
-    is better: a caller whose event loop was blocked still takes a late answer.
+    A node lets a request wait for `WAIT_PART` of it. It never exceeds the default. Without
+    overload, the default is better: a caller whose event loop was blocked takes a late answer.
     """
     return min(whole_ms((seconds + GRACE_SECONDS) / WAIT_PART), REQUEST_TIMEOUT_MS)
 

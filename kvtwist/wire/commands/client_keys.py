@@ -288,7 +288,7 @@ class GetMany(amp.Command):
     beyond this limit have the error ``OVERLOADED``. Ask for them again.
 
     In all commands for many keys, ``is_continued`` (optional) says that another part of the same
-    call has succeeded. An overloaded node prefers such a request.
+    call has succeeded, or that a scan has had an answer. An overloaded node prefers such a request.
     """
 
     makeArguments: ClassVar[Any] = classmethod(make_arguments)
