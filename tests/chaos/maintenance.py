@@ -146,7 +146,7 @@ def main():
     parser.add_argument(
         "--from",
         dest="release",
-        choices=("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"),
+        choices=("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"),
         help="make it an upgrade",
     )
     options = parser.parse_args()

@@ -362,7 +362,7 @@ def test_a_task_with_a_priority_for_another_backend():
     assert (result.task, *outcome(result)) == (task, "SUCCESSFUL", 1, [])
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_the_tasks_that_a_release_has_stored(kvtwist_client, jobs, release):
     stored = Stored(release)
     records = stored.records("backup").items()

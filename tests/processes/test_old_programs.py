@@ -80,6 +80,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_9_0(self):
         self.check_with_recipes("0.9.0")
 
+    def test_0_10_0(self):
+        self.check_with_recipes("0.10.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -193,5 +196,9 @@ class GatewayData080Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.8.0")
 
 
-class GatewayData090Tests(GatewayData020Tests):
+class GatewayData090Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.9.0")
+
+
+class GatewayData0100Tests(GatewayData020Tests):
+    stored = Stored("0.10.0")

@@ -574,3 +574,31 @@ class Gateways090Tests(Gateways040Tests):
 
 class Accused090Tests(Accused060Tests):
     stored = Stored("0.9.0")
+
+
+class Directories0100Tests(Directories040Tests):
+    stored = Stored("0.10.0")
+
+
+class SharedLog0100Tests(SharedLog040Tests):
+    stored = Stored("0.10.0")
+
+
+class Sealed0100Tests(Sealed040Tests):
+    stored = Stored("0.10.0")
+
+
+class HalfSwitched0100Tests(HalfSwitched040Tests):
+    stored = Stored("0.10.0")
+
+
+class Backup0100Tests(Backup040Tests):
+    stored = Stored("0.10.0")
+
+
+class Gateways0100Tests(Gateways040Tests):
+    stored = Stored("0.10.0")
+
+
+class Accused0100Tests(Accused060Tests):
+    stored = Stored("0.10.0")
