@@ -37,7 +37,7 @@ MODULES = {
     "node.requests": "backup_server bulk_requests garbage leader_cache operations recent_reads "
     "router",
     "node.transactions": "in_doubt",
-    "processes": "attacks quick_start",
+    "processes": "attacks quick_start signal_storm",
     "redis": "atomicity",
     "simulation.raft": "simulation",
     "storage": "backup bitflips check crashes frames logs range_cache record_cache scan_work "

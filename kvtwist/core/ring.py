@@ -27,9 +27,9 @@ preference list). The hash is Appleby's MurmurHash3, the 32-bit variant for x86,
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final
 
 import mmh3
 
@@ -41,8 +41,10 @@ TOKENS_PER_MEMBER_DEFAULT: Final = 128
 _BRACE: Final = ord("{")
 """As a number: ``number in key`` takes a tenth of the time of ``b"{" in key``."""
 
-_hash: Final = mmh3.hash
-"""Arguments: bytes, seed, and whether the result is signed."""
+_hash: Final[Callable[[bytes, int, bool], Any]] = mmh3.hash
+"""Arguments: bytes, seed, and whether the result is signed. The result is an ``int``, but compiled
+code must not know that: its own multiplication of a large factor aborts the process if a signal
+handler raises meanwhile."""
 
 
 def hash_bytes(data: bytes) -> int:
@@ -67,15 +69,14 @@ def tag(key: bytes) -> bytes:
 def partition_of(key: bytes, partitions: int) -> int:
     """The partition of *key*, from 0 to *partitions* - 1."""
     # Every request runs this line. A key without a brace needs only one call, to the hash.
-    position: int = _hash(tag(key) if _BRACE in key else key, 0, False)
-    return position * partitions >> 32
+    partition: int = _hash(tag(key) if _BRACE in key else key, 0, False) * partitions >> 32
+    return partition
 
 
 def partitions_of(keys: Sequence[bytes], partitions: int) -> list[int]:
     """`partition_of` for each of *keys*. One call for many keys is faster."""
     tags = map(tag, keys) if b"{" in b"".join(keys) else keys
-    digest = mmh3.hash
-    return [digest(each, 0, False) * partitions >> 32 for each in tags]
+    return [_hash(each, 0, False) * partitions >> 32 for each in tags]
 
 
 def token_labels(name: str, tokens: int) -> list[str]:

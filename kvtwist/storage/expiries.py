@@ -221,7 +221,7 @@ def _read_page(prefix: bytes, start: bytes, engine: Engine) -> ExpiryPage:
             return _page(start, end, db_keys, is_all)
         if not is_all:
             break
-        reached, span_ms = end, 2 * span_ms
+        reached, span_ms = end, span_ms + span_ms  # see "Compiled code" in CONTRIBUTING.md
     return ExpiryPage(start, reached, [])
 
 

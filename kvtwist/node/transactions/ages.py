@@ -11,7 +11,8 @@ from collections.abc import Callable, Hashable
 from typing import Final
 
 REMEMBERED_MAX: Final = 16_384
-_TIES: Final = 1024
+_TIE_BITS: Final = 10
+_TIES: Final = 1 << _TIE_BITS
 AGE_PER_SECOND: Final = 1_000_000 * _TIES
 _AGE_MAX: Final = 1 << 62
 
@@ -30,7 +31,8 @@ class Ages:
 
     def new(self, home: int = 0) -> int:
         self._last_us = max(self._last_us + 1, self._now_us())
-        return self._last_us * _TIES + home % _TIES
+        # No product: see "Compiled code" in CONTRIBUTING.md.
+        return (self._last_us << _TIE_BITS) + home % _TIES
 
     def observe(self, age: int | None) -> None:
         """Another node has made *age*."""
