@@ -11,31 +11,25 @@ forwards the get or refuses it.
 from __future__ import annotations
 
 import _thread
-import errno
 import select
 import socket
 import ssl
-from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from typing import Any, Final, NamedTuple
 
 from kvtwist.api.records import Record
+from kvtwist.blocking.direct_socket import DirectSocket, dial, new_tag
 from kvtwist.concurrency.real_clock import real_seconds
-from kvtwist.errors import KvtwistError
 from kvtwist.forks import after_fork
 from kvtwist.kv.kv import KV
 from kvtwist.kv.results import result_of
-from kvtwist.kv.sending.links import LIMITS
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.runner import ATTEMPT_MS
-from kvtwist.wire.amp.boxes import ANSWER, BoxReader, FramingError
-from kvtwist.wire.amp.codec import Values, codec_of
-from kvtwist.wire.codecs.fast_codec import GET, read_answer, write_request
-from kvtwist.wire.commands import RECENT, Get, Hello
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.codecs.fast_codec import GET, write_request
+from kvtwist.wire.commands import RECENT, Get
 from kvtwist.wire.connection.connection import Connection
-from kvtwist.wire.handshake import Handshake
-from kvtwist.wire.tls import NODE_HOST, certificate_of
 
 ANSWER_SECONDS: Final = 0.1
 """A get that takes longer is left to the I/O thread."""
@@ -50,8 +44,6 @@ REFUSED_REDIAL_SECONDS: Final = 60.0
 """After a dial has failed. The node may be at its limit of connections."""
 IDLE_SECONDS: Final = 15.0
 """A socket is closed if it was not used between two checks that are so far apart."""
-_TAG: Final = b"1"
-_READ_BYTES: Final = 1 << 16
 
 
 class Answered(NamedTuple):
@@ -78,8 +70,8 @@ def get(kv: KV, key: bytes) -> Answered | None:
             kv.reactor.loop.call_soon_threadsafe(_note_get, kv, route)
         return None
     arguments = {"key": key, "timeout_ms": ATTEMPT_MS, "consistency": RECENT}
-    request = write_request(GET, _TAG, arguments)
-    if request is None or (answer := slot.exchange(request)) is None:
+    request = write_request(GET, tag := new_tag(), arguments)
+    if request is None or (answer := slot.exchange(tag, request)) is None:
         return None
     if answer["leader"]:
         kv.reactor.loop.call_soon_threadsafe(kv.runner.set_leader, key, answer["leader"], False)
@@ -94,57 +86,6 @@ def _is_idle(connection: Connection) -> bool:
     return not calls.has_prompt_calls and not calls.is_peer_busy
 
 
-class _Socket:
-    """A connection that carries one request at a time."""
-
-    def __init__(self, connected: socket.socket) -> None:
-        connected.setblocking(False)
-        self._socket, self._poller = connected, select.poll()
-        self._poller.register(connected, select.POLLIN)
-
-    def close(self) -> None:
-        self._socket.close()
-
-    def exchange(self, command: Any, request: bytes, seconds: float) -> Values | None:
-        """Return the answer; ``None`` for an error, a late answer or a lost connection."""
-        end = real_seconds() + seconds
-        if self._unless_broken(self._socket.send, request) != len(request):
-            return None
-        reader = None
-        while (left := end - real_seconds()) > 0 and self._poller.poll(1000 * left):
-            try:
-                data = self._unless_broken(self._socket.recv, _READ_BYTES)
-            except ssl.SSLWantReadError:  # a part of a TLS record, or a session ticket
-                continue
-            if not data:
-                return None
-            if reader is None and command is Get and (found := read_answer(data, 0)):
-                return found[1] if found[2] == len(data) else None
-            reader = reader or BoxReader(LIMITS.boxes)
-            try:
-                for box in reader.feed(data):
-                    return codec_of(command).read_answer(box) if ANSWER in box else None
-            except (FramingError, KvtwistError):
-                return None
-        return None
-
-    def _unless_broken(self, call: Callable[[Any], Any], argument: object) -> Any:
-        """Return ``None`` if the connection has failed. A signal handler may raise an `OSError`
-        too, such as a `TimeoutError`, and its program must get that."""
-        try:
-            return call(argument)
-        except ssl.SSLWantReadError:
-            if isinstance(argument, int):
-                raise
-        except (ssl.SSLError, BlockingIOError):
-            pass
-        except OSError as error:
-            has_ended = any(events & ~select.POLLIN for _, events in self._poller.poll(0))
-            if not (has_ended or error.errno in (errno.EBADF, errno.ENOBUFS, errno.ENOMEM)):
-                raise
-        return None
-
-
 class _Slot:
     """The place for the socket beside one connection.
 
@@ -153,21 +94,21 @@ class _Slot:
     """
 
     def __init__(self) -> None:
-        self.socket: _Socket | None = None
-        self.free: list[_Socket] = []
+        self.socket: DirectSocket | None = None
+        self.free: list[DirectSocket] = []
         self.gets = 0
         self.next_dial_at = 0.0
         self.was_used = self.has_ended = False
         self.idle_check: Any = None
 
-    def exchange(self, request: bytes) -> Values | None:
+    def exchange(self, tag: bytes, request: bytes) -> Values | None:
         try:
             taken = self.free.pop()
         except IndexError:
             return None
         answer = None
         try:
-            answer = taken.exchange(Get, request, ANSWER_SECONDS)
+            answer = taken.exchange(Get, tag, request, ANSWER_SECONDS)
         finally:
             if answer is None:
                 self._discard(taken)
@@ -175,7 +116,7 @@ class _Slot:
                 self.put(taken)
         return answer
 
-    def put(self, healthy: _Socket) -> None:
+    def put(self, healthy: DirectSocket) -> None:
         self.socket, self.was_used = healthy, True
         self.free.append(healthy)
         if self.has_ended:
@@ -185,7 +126,7 @@ class _Slot:
         with suppress(IndexError):
             self._discard(self.free.pop())
 
-    def _discard(self, taken: _Socket) -> None:
+    def _discard(self, taken: DirectSocket) -> None:
         self.socket, self.gets, self.next_dial_at = None, 0, real_seconds() + REDIAL_SECONDS
         taken.close()
 
@@ -196,8 +137,9 @@ _slots: dict[Connection, _Slot] = {}
 
 def _forked() -> None:
     while _slots:
-        if (inherited := _slots.popitem()[1].socket) is not None:
-            inherited.close()
+        slot = _slots.popitem()[1]
+        slot.has_ended = True  # so a caller that has the socket closes it
+        slot.close_if_free()
 
 
 after_fork(_forked)
@@ -214,12 +156,16 @@ def _note_get(kv: KV, route: Route) -> None:
     slot.gets += 1
     if slot.gets < GETS_BEFORE_DIAL or slot.socket or real_seconds() < slot.next_dial_at:
         return
-    slot.gets, slot.next_dial_at = 0, real_seconds() + REFUSED_REDIAL_SECONDS
+    # The node may only seem far: before the first ping, one slow handshake decides.
+    slot.gets, slot.next_dial_at = 0, real_seconds() + REDIAL_SECONDS
     is_near = link is route.direct and link.idle_round_trip() < ROUND_TRIP_SECONDS_MAX
     if is_near and hasattr(select, "poll"):  # Windows has none
         slot.next_dial_at, peer = inf, connection.transport.getPeer()
         arguments = slot, connection, (peer.host, peer.port), kv.links.tls_context()
-        _thread.start_new_thread(_dial, arguments)
+        try:
+            _thread.start_new_thread(_dial, arguments)
+        except RuntimeError:  # Python is exiting, or the process has too many threads
+            slot.next_dial_at = real_seconds() + REFUSED_REDIAL_SECONDS
         if slot.idle_check is None:
             _check_idle(kv.reactor, slot)
 
@@ -244,31 +190,10 @@ def _end(connection: Connection) -> None:
 def _dial(
     slot: _Slot, known: Connection, address: tuple[str, int], context: ssl.SSLContext | None
 ) -> None:
-    """Give *slot* a socket to the process at the other end of *known*. This has its own thread."""
-    connected = None
+    """Give *slot* a socket, if the node allows one. This has its own thread."""
     try:
-        connected = socket.create_connection(address, DIAL_SECONDS)
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if context is not None:
-            connected = context.wrap_socket(connected, server_hostname=NODE_HOST)
-            if certificate_of(connected.getpeercert()) != known.certificate:
-                return
-        if _reaches_same_process(dialled := _Socket(connected), known.handshake):
+        if (dialled := dial(known, address, context, DIAL_SECONDS)) is not None:
             slot.put(dialled)
-            connected = None
-    except (OSError, KvtwistError):
-        pass
     finally:
-        if connected is not None:
-            connected.close()
         if slot.next_dial_at == inf:
             slot.next_dial_at = real_seconds() + REFUSED_REDIAL_SECONDS
-
-
-def _reaches_same_process(dialled: _Socket, known: Handshake | None) -> bool:
-    """This end announces no features, so the node sends nothing but answers."""
-    assert known is not None
-    hello = codec_of(Hello).request(_TAG, Handshake(cluster_id=known.cluster_id).arguments())
-    answer = dialled.exchange(Hello, bytes(hello), DIAL_SECONDS)
-    names = "cluster_id", "name", "identity", "started_ms"
-    return answer is not None and all(answer[each] == getattr(known, each) for each in names)

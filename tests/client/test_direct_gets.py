@@ -2,13 +2,17 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from select import select
 from time import monotonic, sleep
 from unittest import mock
 
-from kvtwist import blocking
+from kvtwist import __version__, blocking
 from kvtwist.blocking import calls, direct_gets
 from kvtwist.client import redirects
 from kvtwist.errors import TooLarge, Unavailable
+from kvtwist.wire.codecs.fast_codec import GET, write_request
+from kvtwist.wire.connection.link import Link
+from kvtwist.wire.handshake import Handshake
 from tests.client.test_lifetime import ProgramCase
 
 WARM = """
@@ -21,6 +25,58 @@ def warm():
     while not any(each.free for each in [*direct_gets._slots.values()]):
         kv.get("key")
 warm()
+"""
+HASTE = """
+direct_gets.GETS_BEFORE_DIAL = 1
+direct_gets.REDIAL_SECONDS = direct_gets.REFUSED_REDIAL_SECONDS = 0
+direct_gets.IDLE_SECONDS = 0.1
+"""
+PLACES = """
+direct_gets.ANSWER_SECONDS = 1
+kv.put("large", large := os.urandom(100_000))
+
+def at_each_line(interrupt, get):
+    '''Call *get* again and again, and *interrupt* at another line of its direct attempt.'''
+    seen, real = set(), direct_gets.get
+
+    def trace(frame, event, _):
+        if event == "line" and (place := (frame.f_code, frame.f_lineno)) not in seen:
+            seen.add(place)
+            sys.settrace(None)
+            interrupt()
+        return trace
+
+    def traced(*arguments):
+        direct_gets.get = real
+        sys.settrace(trace)
+        try:
+            answers.append(real(*arguments))
+            return answers[-1]
+        finally:
+            sys.settrace(None)
+
+    while True:
+        warm()
+        before, answers, direct_gets.get = len(seen), [], traced
+        get()
+        if len(seen) == before and any(answers):
+            return before
+"""
+FORKS = """
+parent, children = os.getpid(), []
+def get():
+    is_right = False
+    try:
+        is_right = direct_gets.get(kv._made._kv, b"large") in (None, (wanted,))
+    finally:
+        if os.getpid() != parent:
+            os._exit(not is_right)
+    assert is_right
+    assert kv.get("key").value == b"value"  # while the child may still use the socket
+    assert not children or os.waitpid(children.pop(), 0)[1] == 0
+    assert kv.get("large") == wanted
+wanted = kv.get("large")
+print(at_each_line(lambda: children.append(%s), get) > 50)
 """
 
 
@@ -119,6 +175,42 @@ class DirectGetTests(DirectHelpers, ProgramCase):
         sockets()[0]._socket.shutdown(socket.SHUT_RDWR)
         self.assertEqual((self.direct.get("key").value, sockets()), (b"value", []))
 
+    def test_the_answer_to_another_request_is_not_taken(self):
+        """A forked child may have sent one."""
+        for value in (b"short", b"large" * 14_000):
+            self.direct.put("other", value)
+            self.warm()
+            (opened,) = sockets()
+            opened._socket.send(write_request(GET, b"1", {"key": b"other", "timeout_ms": 9000}))
+            select([opened._socket], [], [], 30)
+            self.assertEqual((self.direct.get("key").value, sockets()), (b"value", []))
+            for slot in direct_gets._slots.values():
+                slot.next_dial_at = 0
+
+    def test_a_node_that_seemed_far_is_soon_judged_again(self):
+        with mock.patch.object(Link, "idle_round_trip", return_value=0.3) as judged:
+            self.until(lambda: judged.called, lambda: self.direct.get("key"))
+        self.warm()
+
+    def test_a_dial_that_gets_no_thread_is_repeated_later(self):
+        self.patch(direct_gets, "REFUSED_REDIAL_SECONDS", 0)
+        refusal = RuntimeError("can't create new thread at interpreter shutdown")
+        with (
+            mock.patch("_thread.start_new_thread", side_effect=refusal) as start,
+            mock.patch.object(calls.worker.loop, "call_exception_handler") as log,
+        ):
+            self.until(lambda: start.call_count > 1, lambda: self.direct.get("key"))
+        self.assertFalse(log.called)
+        self.warm()
+
+    def test_the_socket_names_the_same_library_as_the_first_connection(self):
+        with mock.patch.object(
+            Handshake, "arguments", autospec=True, side_effect=Handshake.arguments
+        ) as sent:
+            self.warm()
+        libraries = {each.args[0].library for each in sent.mock_calls if not each.args[0].name}
+        self.assertEqual(libraries, {f"kvtwist {__version__}"})
+
     def test_the_io_thread_gets_only_the_rest_of_the_time(self):
         self.warm()
         self.patch(direct_gets, "get", lambda *_: sleep(0.1))
@@ -161,6 +253,49 @@ print(kv.get("key").value, tcp_sockets())
 """
         self.assert_prints(WARM % "" + program, "0\nb'value'\nb'value' 2\n")
 
+    def test_a_child_has_other_tags(self):
+        program = """
+from kvtwist.blocking.direct_socket import new_tag
+reading, writing = os.pipe()
+in_child(lambda: os.write(writing, new_tag()))
+print(len({os.read(reading, 99), new_tag(), new_tag()}))
+"""
+        self.assert_prints(program, "3\n")
+
+    def test_a_fork_in_c_at_any_line(self):
+        forks = "import ctypes" + FORKS % "ctypes.PyDLL(None).fork()"
+        self.assert_prints(WARM % HASTE + PLACES + forks, "True\n")
+
+    def test_the_dial_imports_nothing(self):
+        """A child would inherit the lock of that import, and wait for it for ever."""
+        program = """
+kv = blocking.Client(peers, consistency="recent", timeout_seconds=20)
+kv.put("key", "value")
+kv.get("key")
+before = {*sys.modules}
+while not any(each.free for each in [*blocking.direct_gets._slots.values()]):
+    kv.get("key")
+print({*sys.modules} - before)
+"""
+        self.assert_prints(program, "set()\n")
+
+    def test_an_error_at_any_line_arrives_unchanged(self):
+        program = """
+raised = []
+def interrupt():
+    raised.append(kind())
+    raise raised[-1]
+def get():
+    try:
+        assert kv.get("large").value == large
+    except Exception as error:
+        assert error is raised.pop()
+    assert not raised
+for kind in (ValueError, lambda: BlockingIOError(11, "again"), lambda: Unavailable("nested")):
+    print(at_each_line(interrupt, get) > 50)
+"""
+        self.assert_prints(WARM % HASTE + PLACES + program, "True\n" * 3)
+
     def test_each_error_of_a_signal_handler_arrives(self):
         program = """
 import errno, random, signal
@@ -182,5 +317,4 @@ for number in range(150):
     assert kv.get("other").value == b"another"
 print(len(raised))
 """
-        haste = "direct_gets.REDIAL_SECONDS = direct_gets.REFUSED_REDIAL_SECONDS = 0\n"
-        self.assert_prints(WARM % f"{haste}direct_gets.IDLE_SECONDS = 0.1" + program, "150\n")
+        self.assert_prints(WARM % HASTE + program, "150\n")

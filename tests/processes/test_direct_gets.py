@@ -1,5 +1,7 @@
 """Recent gets on the caller's thread, at real nodes."""
 
+import subprocess
+import sys
 from shutil import rmtree
 from signal import SIGCONT, SIGSTOP
 
@@ -10,7 +12,8 @@ from kvtwist.blocking import direct_gets
 from kvtwist.errors import Forbidden, Unavailable
 from kvtwist.testing.processes import TWISTD, Processes
 from tests.certificates import Certificates
-from tests.client.test_direct_gets import DirectHelpers, sockets
+from tests.client.test_direct_gets import FORKS, HASTE, PLACES, WARM, DirectHelpers, sockets
+from tests.client.test_lifetime import START
 from tests.releases import RELEASES, command
 
 
@@ -22,7 +25,8 @@ class SecureNodeTests(DirectHelpers, SynchronousTestCase):
         self.addCleanup(self.processes.close)
         self.processes.options = (f"--cert={certificates.node('node-1')}",)
         self.processes.found()
-        options = {"cert": certificates.client(write=(b"k",)), "timeout_seconds": 20}
+        self.cert = certificates.client(write=(b"k", b"large"))
+        options = {"cert": self.cert, "timeout_seconds": 20}
         self.direct = blocking.Client(self.processes.peers, consistency="recent", **options)
         self.addCleanup(self.direct.close)
         self.direct.put("key", "value")
@@ -34,6 +38,13 @@ class SecureNodeTests(DirectHelpers, SynchronousTestCase):
         record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
         self.assertEqual((record.value == large, was_handed_over), (True, False))
         self.assertRaises(Forbidden, self.direct.get, "other")
+
+    def test_a_fork_at_any_line(self):
+        warm = WARM % f"{HASTE}os.environ['KVTWIST_CERT'] = {str(self.cert)!r}"
+        program = START + warm + PLACES + FORKS % "os.fork()"
+        command = sys.executable, "-c", program, self.processes.peers
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+        self.assertEqual((ended.stdout, ended.stderr), ("True\n", ""))
 
     def test_a_frozen_node(self):
         self.processes.nodes[1].signal(SIGSTOP)

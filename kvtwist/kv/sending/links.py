@@ -52,6 +52,9 @@ LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_M
 TIMES = LinkTimes(hello_retry_factor=3.0)
 """Clients that all give up on a slow node and dial again would keep it busy."""
 
+LIBRARY = f"kvtwist {__version__}"
+"""How a client names itself in its handshakes."""
+
 INHERITED = "this client belongs to the parent process: make one after the fork"
 
 _Item = TypeVar("_Item")
@@ -585,11 +588,10 @@ class Links:
         )
 
     def _make_handshake(self) -> Handshake:
-        library = f"kvtwist {__version__}"
         return Handshake(
             cluster_id=self.cluster_id,
             features=(*features(LIMITS.boxes), BUSY_NOTICES, PROGRESS_NOTICES),
-            library=library,
+            library=LIBRARY,
         )
 
 
