@@ -30,11 +30,13 @@ from kvtwist.blocking import Job
 from kvtwist.blocking.log import thread_log
 from kvtwist.django.management.commands import kvworker
 from kvtwist.django.tasks import KvtwistBackend, loops
+from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.records import Call, encoded, read_history
-from kvtwist.errors import JobFailed, LockLost
+from kvtwist.errors import DiskFull, JobFailed, LockLost
 from kvtwist.otel import Telemetry
 from kvtwist.testing.processes import Processes
 from tests.django_tasks.settings import BACKEND, TICK
+from tests.late_refusals import after_no_answer
 from tests.processes import test_readme
 from tests.releases.stored import Stored
 
@@ -376,6 +378,20 @@ def test_the_tasks_that_a_release_has_stored(kvtwist_client, jobs, release):
     drain()
     assert outcome(failed) == ("SUCCESSFUL", 2, [shop.SoldOut])
     assert (*outcome(ready), ready.return_value) == ("SUCCESSFUL", 1, [], [[], {"name": 1}])
+
+
+@pytest.mark.parametrize("error", [DiskFull(), after_no_answer(DiskFull())])
+def test_a_task_runs_although_a_full_disk_refuses_its_history(error, monkeypatch):
+    def store(*_):
+        refused.append(error)
+        raise error
+
+    refused = []
+    monkeypatch.setattr(TaskQueue, "_store", store)
+    with with_backend():  # a new backend has imported no task, so no claim stores a history
+        result = shop.echo.enqueue()
+        drain()
+        assert (*outcome(result), refused) == ("SUCCESSFUL", 1, [], [error])
 
 
 def test_unknown_results():

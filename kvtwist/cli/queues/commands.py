@@ -294,8 +294,12 @@ async def cancel(
         def report(done: int, total: int) -> None:
             progress.show_share(done, total, f"{done:,} of {counted(total, 'job')}")
 
+        def warn(message: str) -> None:
+            progress.clear()
+            printer.error(f"warning: {message}")
+
         try:
-            number = await cancel_all(named.queue, report)
+            number = await cancel_all(named.queue, report, warn)
         finally:
             progress.clear()
         if printer.as_json:

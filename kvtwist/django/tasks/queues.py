@@ -25,7 +25,7 @@ from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
-from kvtwist.errors import DiskFull, KvtwistError, LockLost
+from kvtwist.errors import DiskFull, KvtwistError, LockLost, OutcomeUnknown
 from kvtwist.recipes.arguments import helper_prefix
 from kvtwist.recipes.queues.model.failures import traceback_text
 from kvtwist.recipes.queues.model.layout import stored
@@ -177,8 +177,12 @@ class TaskQueue:
             history.settle(info)
             run.earlier_failure_at = info.failed_at
         history.add(run)
-        with suppress(DiskFull):  # the task must run anyway, because that frees space
-            self._store(job, history)
+        try:
+            with suppress(DiskFull):  # the task must run anyway, because that frees space
+                self._store(job, history)
+        except OutcomeUnknown as error:
+            if not isinstance(error.__cause__, DiskFull):  # after an attempt without an answer
+                raise
         return history
 
     def _succeed(self, job: Job, call: Call, history: History, value: object) -> None:

@@ -391,6 +391,10 @@ class Queue(NamedQueue, HasTypedJobs):
         return Deferred.fromCoroutine(repair.cancel(self._source, stored(id)))
 
 
-def cancel_all(queue: Queue, report: repair.Report = lambda *_: None) -> Deferred[int]:
+def cancel_all(
+    queue: Queue,
+    report: repair.Report = lambda *_: None,
+    warn: Callable[[str], None] = lambda _: None,
+) -> Deferred[int]:
     """Remove all jobs and dead letters for ``kvcli queue cancel --all``. Returns their number."""
-    return Deferred.fromCoroutine(repair.cancel_all(queue._source, report))
+    return Deferred.fromCoroutine(repair.cancel_all(queue._source, report, warn))

@@ -4,14 +4,14 @@ import json
 import os
 
 import click
-from twisted.internet.defer import fail
+from twisted.internet.defer import fail, succeed
 
 from kvtwist.cli import confirmation
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.queues import commands
 from kvtwist.cli.shell import completions
 from kvtwist.core.rights import INDEX_PREFIX
-from kvtwist.errors import Unavailable
+from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.managing import repair
 from kvtwist.recipes.queues.model.layout import stored
@@ -19,6 +19,7 @@ from tests.certificates import Certificates
 from tests.cli.files.test_check import Terminal
 from tests.cli.queues.case import QueueCommandCase
 from tests.durable import DurableCluster
+from tests.late_refusals import after_no_answer
 
 HOSTILE = "\x1b[2J\u202e\r\nstate  \u2028x"
 FIELDS = {"queue": "q", "prefix": ""}
@@ -127,6 +128,37 @@ class CommandTests(QueueCommandCase):
         self.patch(repair, "CANCELS_AT_ONCE", 3)
         self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all")
         self.refuses(3, "no leader", "cancel", "q", "--all")
+
+    def refuse_late(self, is_applied=False, then=None):
+        """The next batch is too large, after an attempt without an answer."""
+        batch = KV.batch
+
+        def refused(*arguments, **options):
+            self.patch(KV, "batch", then or batch)
+            first = batch(*arguments, **options) if is_applied else succeed(None)
+            return first.addCallback(lambda _: fail(after_no_answer(TooLarge("too many"))))
+
+        self.patch(KV, "batch", refused)
+
+    def test_cancel_all_after_a_late_refusal(self):
+        self.fill()
+        self.refuse_late()
+        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "4 jobs cancelled\n", ""))
+        self.assertEqual(self.result(self.jobs.list()), [])
+
+    def test_cancel_all_whose_unanswered_attempt_was_applied(self):
+        self.fill()
+        self.refuse_late(is_applied=True)
+        self.patch(repair, "CANCELS_AT_ONCE", 3)
+        code, out, err = self.kvcli("cancel", "q", "--all")
+        self.assertEqual((code, out, self.result(self.jobs.list())), (0, "1 job cancelled\n", []))
+        self.assertIn("warning: the count may be too low", err)
+
+    def test_cancel_all_with_an_outage_after_a_late_refusal(self):
+        """Exit code 3 would say that nothing was changed."""
+        self.fill()
+        self.refuse_late(is_applied=True, then=lambda *_, **__: fail(Unavailable("no leader")))
+        self.refuses(5, "others may remain: no leader", "cancel", "q", "--all")
 
     def test_cancel_all_shows_its_progress(self):
         self.fill()

@@ -8,9 +8,11 @@ from twisted.logger import capturedLogs, formatEvent
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull, Forbidden
 from kvtwist.http.consul import alarms, writes
+from kvtwist.http.consul.indexes import UNKNOWN_INDEX
 from kvtwist.testing.network import NetworkQuality
 from tests.cluster import ip_of
 from tests.http.consul.case import Proxy, ProxyCase, op
+from tests.late_refusals import after_no_answer
 from tests.recipes.case import simulated
 
 
@@ -125,6 +127,16 @@ class QueryTests(ProxyCase):
         with capturedLogs() as events:
             self.a.api.start()
         self.assertIn("--meta-prefix", formatEvent(*events))
+
+    @simulated
+    async def test_a_listing_whose_index_is_refused_late(self):
+        await self.a.put("{t}k")
+        for refusal in (DiskFull(), Forbidden()):
+            error = after_no_answer(refusal)
+            self.patch(Client, "compare_and_set", lambda *_, error=error, **__: fail(error))
+            for target in ("?recurse", "{t}?recurse"):
+                reply = await self.a.get(target)
+                self.assertEqual((reply.status, reply.index), (200, UNKNOWN_INDEX), reply.body)
 
     @simulated
     async def test_nobody_spins_or_hangs_with_an_unusable_index(self):

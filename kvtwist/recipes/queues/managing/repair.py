@@ -100,12 +100,13 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
     return False
 
 
-async def cancel_all(source: Source, report: Report) -> int:
+async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]) -> int:
     """Cancel the jobs that are there now, and return their number.
 
     Listing them first lets the call end beside a producer. Jobs that have moved since are followed
     last: that is slow, and meanwhile workers would move the rest.
 
+    :param warn: is called if the number may be too low.
     :raises NotDone: only if no job was cancelled; else `OutcomeUnknown`.
     """
     by_id = dict[bytes, tuple[Layout, bytes]]()
@@ -120,11 +121,14 @@ async def cancel_all(source: Source, report: Report) -> int:
     await run.for_each(batches, run.delete, BATCHES_IN_FLIGHT)
     await run.for_each(run.moved, run.follow, CANCELS_IN_FLIGHT)
     total, errors = run.cancelled, run.errors
-    if errors and (total or any(isinstance(each, OutcomeUnknown) for each in errors)):
+    is_unknown = run.in_doubt or any(isinstance(each, OutcomeUnknown) for each in errors)
+    if errors and (total or is_unknown):
         message = f"at least {total:,} jobs were cancelled, and others may remain: {errors[0]}"
         raise OutcomeUnknown(message, advice="") from errors[0]
     if errors:
         raise errors[0]
+    if run.in_doubt:
+        warn("the count may be too low: a write got no answer, and its jobs have left the queue")
     return total
 
 
@@ -158,17 +162,20 @@ class _Cancellation:
 
     :ivar gone: the number of listed jobs that somebody else has finished or cancelled.
     :ivar moved: the ids of the jobs that were no longer at their listed places.
+    :ivar in_doubt: the number of batches that an attempt without an answer may have applied. Their
+        jobs count as `gone`.
     """
 
     source: Source
     report: Callable[[int], None]
     cancelled: int = 0
     gone: int = 0
+    in_doubt: int = 0
     moved: list[bytes] = field(default_factory=list)
     errors: list[KvtwistError] = field(default_factory=list)
 
     async def for_each(
-        self, work: Iterable[_Work], step: Callable[[_Work], Awaitable[None]], in_flight: int
+        self, work: Iterable[_Work], step: Callable[[_Work], Awaitable[object]], in_flight: int
     ) -> None:
         """After an error no step begins, but those in flight end, so that their jobs count."""
         left = iter(work)
@@ -183,19 +190,20 @@ class _Cancellation:
 
         await all_of(Deferred.fromCoroutine(take_steps()) for _ in range(in_flight))
 
-    async def delete(self, jobs: Sequence[tuple[Layout, bytes]]) -> None:
-        """Cancel the *jobs* that are still at their places.
+    async def delete(self, jobs: Sequence[tuple[Layout, bytes]]) -> int:
+        """Cancel the *jobs* that are still at their places, and return their number.
 
         No place is used twice, so the conditions need no versions, and a claim fails no batch.
         """
         if not jobs or self.errors:
-            return
+            return 0
         keys = [(layout.key(place, JOB), layout.data(id_of(place))) for layout, place in jobs]
         deletes = [each for layout, place in jobs for each in _deletes(layout, place)]
         when = [Condition(key, None) for pair in keys for key in pair]
         try:
             await self.source.kv.batch(*deletes, when=when)
             self.cancelled += len(jobs)
+            return len(jobs)
         except ConditionsFailed as error:
             missing, unchanged = {each.key for each in error.failures}, []
             for (layout, place), (job, data) in zip(jobs, keys, strict=True):
@@ -205,12 +213,18 @@ class _Cancellation:
                     self.moved.append(id_of(place))
                 else:
                     unchanged.append((layout, place))
-            await self.delete(unchanged)
-        except TooLarge:  # a gateway's database may allow fewer operations
-            if not (half := len(jobs) // 2):
+            return await self.delete(unchanged)
+        except (TooLarge, OutcomeUnknown) as error:
+            # A gateway's database may allow fewer operations. After an attempt without an answer,
+            # that refusal is only the cause of the error.
+            is_unknown = isinstance(error, OutcomeUnknown)
+            refusal, half = error.__cause__ if is_unknown else error, len(jobs) // 2
+            if not (half and isinstance(refusal, TooLarge)):
                 raise
-            await self.delete(jobs[:half])
-            await self.delete(jobs[half:])
+            self.in_doubt += is_unknown
+            if cancelled := await self.delete(jobs[:half]) + await self.delete(jobs[half:]):
+                self.in_doubt -= is_unknown  # that attempt would have left no job, and now fails
+            return cancelled
 
     async def follow(self, stored_id: bytes) -> None:
         if await cancel(self.source, stored_id):
