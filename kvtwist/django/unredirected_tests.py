@@ -1,6 +1,7 @@
 """Notices tests that would use the real cluster, although the settings ask for a temporary one.
 
 ``--testrunner``, which editors pass, replaces ``TEST_RUNNER``, and pytest-django ignores it.
+Tests under plain unittest, or under pytest without pytest-django, are not noticed.
 """
 
 from __future__ import annotations
@@ -8,20 +9,19 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import cache
-from threading import Thread
+from importlib.machinery import PathFinder
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Final
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.module_loading import import_string
 
 from kvtwist.client import redirects
 from kvtwist.kv.log import write_record
 
 SETTING: Final = "KVTWIST_REQUIRE_TEST_CLUSTER"
-IMPORT_SECONDS: Final = 1.0
 
-_RUNNER: Final = "kvtwist.testing.django_runner.KvtwistRunner"
 _CAUSE: Final = (
     "these tests are not redirected to a temporary cluster. Name KvtwistRunner in the setting "
     "TEST_RUNNER, and run manage.py test without --testrunner. Or use the pytest plugin: "
@@ -50,8 +50,9 @@ def warn_or_refuse() -> None:
 
 
 def _are_tests_running() -> bool:
-    """Whether ``setup_test_environment`` is in effect, which every runner calls in each process.
+    """Whether ``setup_test_environment`` is in effect.
 
+    Django's runners and pytest-django call it in each process. Plain unittest and pytest do not.
     Its public trace, ``mail.outbox``, also appears in a server with the ``locmem`` mail backend.
     """
     state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
@@ -60,16 +61,21 @@ def _are_tests_running() -> bool:
 
 @cache
 def _check_once(runner: str) -> None:
-    """The caller is the I/O thread, and the runner may import a module that waits for a call."""
-    thread = Thread(target=_warn_if_ours, args=(runner,), name="kvtwist-test-runner")
-    thread.start()
-    thread.join(IMPORT_SECONDS)
+    if _may_be_ours(runner):
+        advice = f"To refuse instead, set {SETTING} = True"
+        write_record(f"kvtwist is using the real cluster: {_CAUSE}. {advice}", None)
 
 
-def _warn_if_ours(runner: str) -> None:
-    with suppress(Exception):  # a runner that cannot be imported here may be ours
-        bases = () if runner == _RUNNER else import_string(runner).__mro__
-        if _RUNNER not in {runner, *(f"{each.__module__}.{each.__name__}" for each in bases)}:
-            return
-    advice = f"To refuse instead, set {SETTING} = True"
-    write_record(f"kvtwist is using the real cluster: {_CAUSE}. {advice}", None)
+def _may_be_ours(runner: str) -> bool:
+    """Whether the source of the runner's module names `KvtwistRunner`, or cannot be read.
+
+    An import of that module, or of its packages, could have effects that change the tests.
+    """
+    with suppress(Exception):  # any text can be in the setting, and any finder in `sys.meta_path`
+        package, *names, _ = runner.split(".")
+        spec = find_spec(package)
+        for name in names:
+            spec = spec and PathFinder.find_spec(name, spec.submodule_search_locations or [])
+        if spec and spec.origin:
+            return b"KvtwistRunner" in Path(spec.origin).read_bytes()
+    return True

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 
 import django
 
-from tests.processes.test_django_runner import ProjectCase
+from tests.processes.test_django_runner import OWN_RUNNER, ProjectCase
 
 REPLACED = "--testrunner=django.test.runner.DiscoverRunner"
 WARNING = "kvtwist is using the real cluster"
@@ -82,6 +82,24 @@ from clearing import First
 
 class Runner(KvtwistRunner):
     pass
+"""
+SILENCING = """
+import logging
+from django.test.runner import DiscoverRunner
+
+logging.disable()
+
+class Runner(DiscoverRunner):
+    pass
+"""
+LOGGING = """
+import logging
+from store import cache
+
+def test(caplog):
+    cache.get("a")
+    logging.getLogger("shop").warning("sold out")
+    assert caplog.messages == ["sold out"]
 """
 SERVER = """
 import sys, django.test
@@ -169,6 +187,17 @@ class UnredirectedTests(ProjectCase):
 
     def test_pytest_without_the_plugin(self):
         self.assert_ends(self.pytest(REQUIRE="true", EARLY=1), 1, REFUSAL)
+
+    def test_pytest_imports_no_runner(self):
+        (package := self.processes.directory / "project").mkdir()
+        (package / "__init__.py").write_text(SILENCING)
+        (package / "silencing.py").write_text(SILENCING)
+        (package / "own.py").write_text(OWN_RUNNER)
+        (self.processes.directory / "clearing.py").write_text(LOGGING)
+        for runner in ("project.Runner", "project.silencing.Runner"):
+            self.assert_ends(self.pytest(RUNNER=runner), 0, "1 passed")
+        (self.processes.directory / "clearing.py").write_text(CLEARING)
+        self.assert_clears(self.pytest(RUNNER="project.own.Runner"), warnings=1)
 
     def test_pytest_with_the_plugin(self):
         plugin = ("-p", "kvtwist.testing.pytest_plugin")
