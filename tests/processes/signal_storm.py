@@ -56,7 +56,9 @@ CALLS = {
     "get": lambda kv: kv.get(random.choice(KEYS)),
     "recent get": lambda kv: kv.get(random.choice(KEYS), consistency="recent"),
     "put": lambda kv: kv.put(random.choice(KEYS), "1", ttl_seconds=10**12),
-    "large put and get": lambda kv: kv.batch(Put("large", bytes(100_000)), Get("large")),
+    "large put": lambda kv: kv.put("large", bytes(100_000)),
+    "large recent get": lambda kv: kv.get("large", consistency="recent"),
+    "batch": lambda kv: kv.batch(Put("one", "1"), Get("one")),
     "increment": lambda kv: kv.increment(next(_names), 2**63 - 1),
     "update": lambda kv: kv.update(next(_names), lambda _: "1"),
     "get_many": lambda kv: kv.get_many(KEYS),
@@ -87,7 +89,7 @@ class Storm:
     def _raise(self, *_):
         if self._is_armed:
             self.signals += 1
-            raise KeyboardInterrupt if self.signals % 2 else TimeoutError
+            raise KeyboardInterrupt if self.signals % 2 else RuntimeError
 
     def interrupt(self, work):
         """Call *work* again and again, until a signal has ended it."""
@@ -118,7 +120,8 @@ def storm_blocking(storm, call, peers):
                 result(call(kv)).send(None)
 
         work()
-        for _ in range(SIGNALS):
+        # Most calls only wait on this thread, but a recent get runs here.
+        for _ in range(SIGNALS * (10 if call is CALLS["recent get"] else 1)):
             storm.interrupt(work)
         work()
 

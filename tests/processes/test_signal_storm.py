@@ -41,7 +41,7 @@ SMALL_NUMBERS = {
     "versions, which begin below 2^52": "fast_codec:get_answer fast_codec:put_answer",
 }
 REVIEWED = {"CPyTagged_Multiply_": SMALL_FACTORS, "CPyTagged_AsciiBytes": SMALL_NUMBERS}
-"""By the function of mypyc's runtime. Each entry has a bound, and the callers for which it holds."""
+"""By the function of mypyc's runtime. Each entry has a bound, and the callers that keep it."""
 
 _FUNCTION = re.compile(r"[0-9a-f]+ <_?CPyDef_(\w+?)___(?:\w*?[^_]___)*(\w+)[^>]*>:")
 
