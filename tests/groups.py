@@ -34,6 +34,7 @@ ISOLATED = (
     "tests.processes.test_readme.",
     "tests.processes.test_slow_dns.",
     "tests.processes.test_stuck_log.",
+    "tests.processes.test_systemd_scripts.",
     "tests.processes.test_unnamed_cluster.",
 )
 REAL_TIME = (

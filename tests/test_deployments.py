@@ -11,6 +11,7 @@ import shlex
 import shutil
 import subprocess
 import tempfile
+from functools import cache
 from pathlib import Path
 
 import yaml
@@ -41,14 +42,18 @@ kvcli() {
     [[ $1 != check ]] || echo "is sound: 1 key of 16 partitions, from cluster 1"
 }
 ssh() {
+    set -- "$1" "${2: -200}"
     called ssh "$1" "${2##*'"$@"'}" || return
-    [[ $2 != *"'prepare_restore'"* ]] || echo kv1:8001,kv2:8001,kv3:8001
+    [[ $2 != *"'hold_lock'"* ]] || { exec 2>&- 3>&-; echo locked; while read -r; do :; done; }
+    [[ $2 != *"'examine_restore'"* ]] || echo kv1:8001,kv2:8001,kv3:8001
 }
-export -f called kvcli ssh curl
+sleep() { command sleep 0.02; }
+export -f called kvcli ssh curl sleep
 """.replace("CONTRIB", shlex.quote(str(CONTRIB)))
 """Shows a call on a host without the text of host.sh, which the deployment's own test runs."""
 
 
+@cache
 def calls(script, failing="^$", digest="0123"):
     """The commands that *script* runs when it is pasted into a shell, and those that match
     *failing* fail."""
@@ -139,7 +144,7 @@ class SystemdTests(Properties, SynchronousTestCase):
         setup = block(SYSTEMD, backup["EnvironmentFile"].lstrip("-"))
         self.backup_peers = calls(f"{sections['Certificates'][0]}touch backup.pem\n{setup}")
         self.repeats_backups = backup["Restart"] == "on-failure"
-        self.restore = [FOR_SCRIPTS + each for each in sections["Restore"]]
+        self.restore = [FOR_SCRIPTS + block(SYSTEMD, "restore.sh")]
 
     def test_a_restore_stops_nothing_unless_all_hosts_answer(self):
         self.assertIn("set_data_aside", calls(self.restore[0]))
@@ -158,7 +163,7 @@ class SystemdTests(Properties, SynchronousTestCase):
 
     def test_a_restart_first_waits_for_the_calls_of_an_interrupted_run(self):
         before = calls(self.rolling_restart).partition("status --wait")[0]
-        self.assertEqual(re.findall(r"root@(\w+)", before), ["kv1", "kv2", "kv3"])
+        self.assertEqual(re.findall(r"root@(\w+) .*'step' 'true'", before), ["kv1", "kv2", "kv3"])
 
     def test_cdpath_changes_nothing(self):
         restart = self.rolling_restart
@@ -179,6 +184,8 @@ class SystemdTests(Properties, SynchronousTestCase):
             ("install.sh kvtwist-1.whl kv4", "--peers must name"),
             ("install.sh --peers=kv1:8001 kvtwist-1.whl kv1", "not a host name"),
             ("install.sh --peers=kv1 kvtwist-1.whl kv1", "kv1.pem is missing"),
+            ("install.sh --package-only --peers=kv1 kvtwist-1.whl kv1", "takes no --peers"),
+            ("restart.sh --force=no kv1", "cannot use --force"),
         ):
             script = f"{FOR_SCRIPTS}touch kvtwist-1.whl\n"
             script += f"KVTWIST_PEERS=kv2:8001,kv1:8001 contrib/systemd/{arguments} 2>&1"

@@ -1,13 +1,19 @@
 # shellcheck shell=bash
 # What the scripts in this directory share. They run on the operator's machine, and reach each host
 # by SSH as root. See docs/operations/systemd.md.
+#
+# Each script has three phases: `begin` locks the cluster, the script examines all hosts, and only
+# after `end_examination` does it change one.
 set -euo pipefail
 
 here=$(CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 contrib=$here/..
-host_script=$(< "$here/host.sh")
 timeout=600
+force=
 host=
+doubts=0
+again=${0##*/}
+host_pattern='^[A-Za-z0-9][A-Za-z0-9_.-]*$'
 export KVTWIST_CERT=${KVTWIST_CERT:-admin.pem}
 
 say() { echo "${0##*/}: $*" >&2; }
@@ -19,8 +25,9 @@ refuse() { say "$*; see --help"; exit 2; }
 
 # read_arguments 'OPTION...' ARGUMENT...
 # Stores each --OPTION=VALUE in the variable OPTION, and the other arguments in `operands`.
+# An OPTION that is listed with its dashes has no value.
 read_arguments() {
-    local known=" $1 " argument name
+    local known=" $1 --force " argument name
     shift
     operands=()
     for argument; do
@@ -30,6 +37,9 @@ read_arguments() {
             exit
         elif [[ $argument != -* ]]; then
             operands+=("$argument")
+        elif [[ $known == *" $argument "* ]]; then
+            name=${argument#--}
+            printf -v "${name//-/_}" yes
         elif [[ $argument == --*=?* && $known == *" ${name#--} "* ]]; then
             printf -v "${name#--}" %s "${argument#*=}"
         else
@@ -44,7 +54,7 @@ check_hosts() {
     local seen=' ' name
     (($#)) || refuse "the hosts are missing"
     for name; do
-        [[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]*$ && $name != *.whl ]] || refuse "'$name' is not a host name"
+        [[ $name =~ $host_pattern && $name != *.whl ]] || refuse "'$name' is not a host name"
         [[ $seen != *" $name "* ]] || refuse "$name is named twice"
         seen+="$name "
     done
@@ -60,29 +70,67 @@ check_kvcli() {
     [[ -r $KVTWIST_CERT ]] || fail "cannot read $KVTWIST_CERT: set KVTWIST_CERT to an admin's certificate"
 }
 
-# From here on, a failure or Ctrl-C says where the script was.
+quoted() { printf "'%s' " "$(printf %s "$1" | sed "s/'/'\\\\''/g")"; }
+
+run=$(od -An -N8 -tx1 /dev/urandom | tr -d ' \n')
+host_script=$(quoted "run=$run host_py=$(quoted "$(< "$here/host.py")")
+$(< "$here/host.sh")")
+
+# Prints the command that calls a function of host.sh on $host.
+host_command() {
+    local argument
+    printf 'bash -c %s %s ' "$host_script" "$host"
+    for argument; do quoted "$argument"; done
+}
+
+# on_host FUNCTION ARGUMENT...
+# Calls a function of host.sh on $host, as long as this run has its locks.
+on_host() {
+    check_locks
+    # shellcheck disable=SC2029 # it is quoted for the host's shell
+    ssh "root@$host" "$(host_command step "$@")"
+}
+
+# shellcheck source-path=SCRIPTDIR
+source "$here/lock.sh"
+
+# begin HOST...
+# Locks the cluster. From here on, a failure or Ctrl-C says where the script was.
 begin() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    trap '(($? == 0)) || say "stopped${host:+ at $host}. When you are ready, run ${0##*/} again"' EXIT
+    trap '(($? == 0)) || say "stopped${host:+ at $host}. When you are ready, run $again again"; unlock' EXIT
+    lock_cluster "$@"
 }
 
-quoted() { printf "'%s' " "$(printf %s "$1" | sed "s/'/'\\\\''/g")"; }
-
-# on_host FUNCTION ARGUMENT...
-# Calls a function of host.sh on $host. The lock waits for a call that has outlived a Ctrl-C.
-on_host() {
-    local command argument
-    command="flock /run/kvtwist-deploy.lock bash -c $(quoted "$host_script") $host "
-    for argument; do command+=$(quoted "$argument"); done
-    # shellcheck disable=SC2029 # it is quoted for the host's shell
-    ssh "root@$host" "$command"
+# Reports evidence against an action that the operator may still intend.
+doubt() {
+    say "$*"
+    doubts=$((doubts + 1))
 }
 
-# Puts the wheel $1 and contrib/ into root's home on $host.
-copy_release() {
-    on_host receive_wheel "${1##*/}" < "$1"
-    tar -C "$contrib" -cf - . | on_host receive_contrib
+# examine_certificate admin|node FILE
+# Compares FILE with the certificate on $host. That needs no running node, and no private key.
+examine_certificate() {
+    local certificates objection
+    certificates=$(sed -n '/-BEGIN CERTIFICATE-/,/-END CERTIFICATE-/p' "$2")
+    objection=$(on_host examine_certificate "$1" "$2" <<< "$certificates")
+    [[ -z $objection ]] || doubt "$host: $objection"
+}
+
+end_examination() {
+    host=
+    ((doubts == 0)) || [[ -n $force ]] || fail "nothing was changed. If you do mean this, add --force"
+}
+
+# Sends the wheel $1 and the units to $host. Other files near the units may be secrets.
+send_release() {
+    local name units=()
+    for name in kvtwist{,@,-proxy@,-backup}.service kvtwist-backup.timer kvworker{,-django}@.service; do
+        [[ ! -f $contrib/systemd/$name ]] || units+=("$name") # an older release has fewer
+    done
+    on_host receive "${1##*/}" < "$1"
+    tar -C "$contrib/systemd" -chf - "${units[@]}" | on_host receive_units
 }
 
 # It asks the node on $host, so no variable can make it look at another cluster.
@@ -92,15 +140,30 @@ wait_for_cluster() {
         fail "$host or its cluster is not ready: see kvcli status"
 }
 
-# Prints each member that is alive and is not among the arguments, after a space.
+# list_members ADDRESSES
+# Prints the name, host and liveness of each member, or nothing if no node tells.
+list_members() {
+    (unset KVTWIST_CLUSTER_ID; kvcli --peers="$1" member list --json || true) |
+        sed -n 's/^{"name": "\([^"]*\)", "address": "\([^"]*\):[0-9]*".*"liveness": "\([a-z]*\)".*/\1 \2 \3/p'
+}
+
+addresses() { printf ,%s:8001 "$@" | cut -c2-; }
+
+# Prints each member that runs and is not among the arguments, after a space.
 unnamed_members() {
-    local addresses members name
-    addresses=$(printf ,%s:8001 "$@")
-    members=$(kvcli --peers="${addresses#,}" member list --json) || true
-    [[ $members == *'"liveness"'* ]] || say "cannot list the members, so nothing confirms that you have named all hosts"
-    sed -n 's/^{"name": "\([^"]*\)".*"liveness": "alive".*/\1/p' <<< "$members" | while read -r name; do
-        [[ " $* " == *" $name "* ]] || printf ' %s' "$name"
-    done
+    local members name host liveness
+    members=$(list_members "$(addresses "$@")")
+    if [[ -z $members ]]; then
+        say "cannot list the members, so nothing confirms that you have named all hosts"
+        return
+    fi
+    while read -r name host liveness; do
+        [[ " $* " != *" $name "* ]] || continue
+        # The cluster may not know yet that a node runs.
+        if [[ $liveness == alive ]] || { is_locked && [[ $(on_host state < /dev/null) == active ]]; }; then
+            printf ' %s' "$name"
+        fi
+    done <<< "$members"
 }
 
 wait_for_node() {
@@ -108,4 +171,12 @@ wait_for_node() {
     curl -fs -o /dev/null --noproxy '*' --max-time 30 --retry-connrefused --retry-delay 1 \
         --retry "$timeout" --retry-max-time "$timeout" "http://$host:8101/health/ready?caught-up" ||
         fail "$host has not caught up: see journalctl -u kvtwist there"
+}
+
+start_nodes() {
+    for host; do on_host start_node; done
+    for host; do
+        wait_for_cluster
+        on_host add_join
+    done
 }

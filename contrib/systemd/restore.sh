@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Usage: restore.sh --digest=DIGEST [--timeout=SECONDS] BACKUP HOST...
+# Usage: restore.sh --digest=DIGEST [--force] [--timeout=SECONDS] BACKUP HOST...
 #
 # Stops the cluster, REPLACES ALL ITS DATA with the file BACKUP, and starts it again.
 # Name all hosts with nodes. Each keeps its old data beside its data-dir, as data.old-TIME.
 #
 #   --digest   what `kvcli check BACKUP` has printed
+#   --force    go on although the hosts seem to be another cluster than that of KVTWIST_CERT
+#              or KVTWIST_PEERS
 #   --timeout  of each wait; by default 600
 
 # shellcheck source-path=SCRIPTDIR
@@ -23,10 +25,11 @@ checked=$(kvcli check "$backup" --digest="$digest") || fail "${checked:-cannot u
 [[ $checked =~ \ of\ ([0-9,]+)\ partitions?,\ from ]] || fail "cannot read this: $checked"
 in_backup=${BASH_REMATCH[1]//,/}
 
-begin
+begin "${hosts[@]}"
 agreed=
 for host in "${hosts[@]}"; do
-    found=$(on_host prepare_restore)
+    examine_certificate admin "$KVTWIST_CERT"
+    found=$(on_host examine_restore)
     [[ $found == "${agreed:=$found}" ]] || fail "$host has other peers or partitions than ${hosts[0]}"
 done
 host=
@@ -43,6 +46,15 @@ done
 unnamed=$(unnamed_members "${hosts[@]}")
 [[ -z $unnamed ]] || fail "these members are alive, so they must be among the hosts:$unnamed"
 
+# Clusters can share a CA. The members' names do not depend on how KVTWIST_PEERS spells their hosts.
+names="($(IFS='|' && echo "${hosts[*]//./[.]}"))"
+if [[ -n ${KVTWIST_PEERS:-} && ! ,${KVTWIST_PEERS// /} =~ ,$names: ]]; then
+    members=$(list_members "$KVTWIST_PEERS" 2> /dev/null | cut -d' ' -f1 | xargs)
+    [[ -z $members || " $members " =~ \ $names\  ]] ||
+        doubt "KVTWIST_PEERS leads to a cluster without these hosts. Its members are: $members"
+fi
+end_examination
+
 time=$(date +%FT%T)
 for host in "${hosts[@]}"; do
     say "stopping $host, and renaming its data to *.old-$time"
@@ -54,6 +66,6 @@ for host in "${initial[@]}"; do
 done
 for host in "${initial[@]}"; do on_host remove_join; done
 
-trap - EXIT
-"$here/start.sh" --timeout="$timeout" "${hosts[@]}"
+again=start.sh
+start_nodes "${hosts[@]}"
 say "restored"

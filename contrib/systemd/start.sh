@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Usage: start.sh [--timeout=SECONDS] HOST...
+# Usage: start.sh [--force] [--timeout=SECONDS] HOST...
 #
 # Starts the nodes, and waits for their cluster. Then it adds `join` to each node.toml, so that
 # these hosts can never create a second cluster. A cluster's only initial member gets no `join`.
 #
+#   --force    go on although a host's certificate shares no CA with KVTWIST_CERT
 #   --timeout  of each wait; by default 600
 
 # shellcheck source-path=SCRIPTDIR
@@ -13,10 +14,12 @@ read_arguments timeout "$@"
 check_hosts "${operands[@]}"
 check_kvcli
 
-begin
-for host in "${operands[@]}"; do on_host start_node; done
+begin "${operands[@]}"
 for host in "${operands[@]}"; do
-    wait_for_cluster
-    on_host add_join
+    examine_certificate admin "$KVTWIST_CERT"
+    on_host examine_start
 done
+end_examination
+
+start_nodes "${operands[@]}"
 say "started"

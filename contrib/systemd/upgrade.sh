@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
-# Usage: upgrade.sh [--contrib=DIR] [--timeout=SECONDS] WHEEL HOST...
+# Usage: upgrade.sh [--contrib=DIR] [--force] [--timeout=SECONDS] WHEEL HOST...
 #
 # Installs another release on the nodes, one at a time. It stops no node while another one is down
 # or behind. It skips the hosts that have WHEEL, and first upgrades and starts any stopped nodes.
 # So if a release starts, but does not work, stop that node, and pass the old wheel.
+# A host whose node has no data, is disabled or was decommissioned gets only the package.
+# An environment that a change of Python has broken is rebuilt.
 #
 #   --contrib  the contrib/ of the wheel's release; by default the one with this script
+#   --force    go on although a host's certificate shares no CA with KVTWIST_CERT
 #   --timeout  of each wait; by default 600
 
 # shellcheck source-path=SCRIPTDIR
@@ -17,14 +20,23 @@ check_release "$wheel"
 check_hosts "${operands[@]:1}"
 check_kvcli
 
-begin
+begin "${hosts[@]}"
 states=()
 for host in "${hosts[@]}"; do
     say "checking $host"
-    copy_release "$wheel"
-    state=$(on_host prepare_upgrade "${wheel##*/}")
-    [[ $state =~ ^(stopped|upgraded|old)$ ]] || fail "$host has answered: $state"
+    examine_certificate admin "$KVTWIST_CERT"
+    send_release "$wheel"
+    state=$(on_host examine_upgrade "${wheel##*/}")
+    [[ $state =~ ^(unused|stopped|upgraded|old)$ ]] || fail "$host has answered: $state"
     states+=("$state")
+done
+end_examination
+
+for index in "${!hosts[@]}"; do
+    [[ ${states[index]} == unused ]] || continue
+    host=${hosts[index]}
+    say "installing only the package on $host"
+    on_host upgrade_node "${wheel##*/}" unused
 done
 for state in stopped upgraded old; do
     for index in "${!hosts[@]}"; do

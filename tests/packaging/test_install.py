@@ -286,4 +286,5 @@ class ManualTests(SynchronousTestCase):
         """The scripts for an installation and an upgrade share this function."""
         script = (CHECKOUT / "contrib/systemd/host.sh").read_text()
         function = re.search(r"^install_release.*?^}", script, re.S | re.M)[0]
-        self.assert_replaces(function.replace("pip_", "pip ").replace('"$1"', "$wheel"))
+        function = re.sub(r'"\$(incoming/\$1|wanted)"', "$wheel", function)
+        self.assert_replaces(function.replace("pip_", "pip "))

@@ -3,6 +3,7 @@
 import configparser
 import contextlib
 import os
+import re
 import select
 import shlex
 import shutil
@@ -52,6 +53,7 @@ def start(name):
 
 
 def stop(name):
+    Path("/run/ActiveState").unlink(missing_ok=True)
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it may be stopped already
         pid = int(Path("/run", name).read_text())
         Path("/run", name).unlink()
@@ -69,13 +71,40 @@ def disable(name):
     Path("/etc/systemd/system", f"enabled.{name}").unlink(missing_ok=True)
 
 
+def main_pid(name):
+    """As /proc shows it, which belongs to another PID namespace."""
+    pid, namespace = Path("/run", name).read_text(), os.readlink("/proc/self/ns/pid")
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            is_near = os.readlink(path / "ns/pid") == namespace
+            if is_near and re.search(rf"^NSpid:.*\t{pid}$", (path / "status").read_text(), re.M):
+                return path.name
+    return 0
+
+
+def show(name, key):
+    """A test sets a property with the file /run/KEY, which counts until the unit starts."""
+    is_active = Path("/run", name).exists()
+    if not is_active and Path("/run", key).exists():
+        return Path("/run", key).read_text().strip()
+    if key == "MainPID":
+        return main_pid(name)
+    is_enabled = Path("/etc/systemd/system", f"enabled.{name}").exists()
+    return {
+        "ActiveState": "active" if is_active else "inactive",
+        "UnitFileState": "enabled" if is_enabled else "disabled",
+        "ExecMainCode": 0,
+        "ExecMainStatus": 0,
+    }[key]
+
+
 def main(verb, *arguments):
     names = [each for each in arguments if not each.startswith("-")]
     if verb == "list-units":
         for path in (each for pattern in names for each in Path("/run").glob(pattern)):
             print(path.name, "loaded active running")
     elif verb == "show":
-        print("active" if Path("/run", f"{names[-1]}.service").exists() else "inactive")
+        print(show(f"{names[-1]}.service", names[0]))
     elif verb != "daemon-reload":
         steps = {"start": [start], "stop": [stop], "restart": [stop, start]}
         steps |= {"enable": [enable, start], "disable": [disable, stop]}  # always with --now

@@ -24,7 +24,7 @@ IN_ETCD = {"/app/color": "green", "/app/two lines": "a\nb", "größe": '{"n": 1}
 
 SCRIPTS = "contrib/systemd"
 STAND_INS = f"""
-systemctl() {{ python {CHECKOUT}/tests/processes/systemctl.py "$@"; }}
+systemctl() {{ python -IS {CHECKOUT}/tests/processes/systemctl.py "$@"; }}
 ssh() {{
     local ns=${{1#root@}}.proc/ns input=
     [[ $1 != "${{CUT_OFF:-}}" || $2 != *"'restore_data'"* ]] || input='head -c 100 |'
@@ -107,6 +107,7 @@ class PageTests(SynchronousTestCase):
         self.at_desk("ETCD=etcd1:2379\n" + block("guides/moving-in.md", "etcdctl"))
 
         self.restart()
+        self.follow("Change the system's Python")  # the environment works, so nothing changes
         self.upgrade()
         self.follow("Add a node")
         before = self.assert_serves("kv4", ALL)
@@ -163,11 +164,12 @@ class PageTests(SynchronousTestCase):
     def restore(self, cluster_id):
         self.follow("Back up")
         self.at_desk("kvcli put after-the-backup lost")
-        shown = self.at_desk(block("operations/backup.md", "for file in backups"))
+        choose, printed = self.sections["Restore"]
+        shown = self.at_desk(choose)
         self.assertIn(f"3 keys of 16 partitions, from cluster {cluster_id[:8]}", shown)
         self.exports += f"BACKUP={shown.split()[0]} DIGEST={shown.split()[-1]}\n"
         self.exports += f"export KVTWIST_CLUSTER_ID={cluster_id}\n"
-        (printed,), before = self.sections["Restore"], self.pids(ALL)
+        before = self.pids(ALL)
         self.followed.add("Restore")
         restore = printed.replace("kv3", "kv3 kv4")
         self.refuses(printed, "must be among the hosts: kv4")

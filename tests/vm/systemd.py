@@ -51,7 +51,8 @@ class Systemd(Part):
         with TemporaryDirectory() as released:
             export(RELEASES[LAST_RELEASE], Path(released))
             self.follow("Certificates", Path(released, "docs"))
-            self.follow("Install", Path(released, "docs"))
+            (install,) = blocks_by_section(Path(released, "docs"))["Install"]
+        self.sh(f"cp kv?.pem /released; cd /released\n{install}")  # its wheel and its scripts
         self.follow("Start")
         self.wait_for_probes()
         log = self.on("kv1", "journalctl -u kvtwist -o cat")
@@ -171,7 +172,7 @@ class Systemd(Part):
     def step_restore_with_a_new_host(self):
         self.on("kv3", "systemctl stop kvtwist; rm -r /var/lib/kvtwist /etc/kvtwist")
         self.follow("Install")
-        self.follow("Restore")
+        self.sh(block("operations/systemd.md", "restore.sh"))
         self.on("kv1", "systemctl is-enabled kvtwist")
         self.wait_for_probes()
         keys = {json.loads(line)["key"] for line in self.sh("kvcli export").splitlines()}
