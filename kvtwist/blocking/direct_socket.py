@@ -37,7 +37,7 @@ _numbers: Final = count()
 
 def new_tag() -> bytes:
     """Return a tag that no other request has, neither in this process nor in a fork of it."""
-    # The number first, so that a child never pairs one of its own with the id of its parent.
+    # Read the counter before the process id, which a fork in between then changes.
     return b"%x.%x" % (next(_numbers), os.getpid())
 
 

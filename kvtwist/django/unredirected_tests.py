@@ -7,21 +7,19 @@ Tests under plain unittest, or under pytest without pytest-django, are not notic
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from functools import cache
-from importlib.machinery import PathFinder
-from importlib.util import find_spec
-from pathlib import Path
 from typing import Final
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.client import redirects
+from kvtwist.django.base_classes import may_extend
 from kvtwist.kv.log import write_record
 
 SETTING: Final = "KVTWIST_REQUIRE_TEST_CLUSTER"
 
+_RUNNER: Final = "kvtwist.testing.django_runner.KvtwistRunner"
 _CAUSE: Final = (
     "these tests are not redirected to a temporary cluster. Name KvtwistRunner in the setting "
     "TEST_RUNNER, and run manage.py test without --testrunner. Or use the pytest plugin: "
@@ -61,21 +59,6 @@ def _are_tests_running() -> bool:
 
 @cache
 def _check_once(runner: str) -> None:
-    if _may_be_ours(runner):
+    if may_extend(runner, _RUNNER):
         advice = f"To refuse instead, set {SETTING} = True"
         write_record(f"kvtwist is using the real cluster: {_CAUSE}. {advice}", None)
-
-
-def _may_be_ours(runner: str) -> bool:
-    """Whether the source of the runner's module names `KvtwistRunner`, or cannot be read.
-
-    An import of that module, or of its packages, could have effects that change the tests.
-    """
-    with suppress(Exception):  # any text can be in the setting, and any finder in `sys.meta_path`
-        package, *names, _ = runner.split(".")
-        spec = find_spec(package)
-        for name in names:
-            spec = spec and PathFinder.find_spec(name, spec.submodule_search_locations or [])
-        if spec and spec.origin:
-            return b"KvtwistRunner" in Path(spec.origin).read_bytes()
-    return True

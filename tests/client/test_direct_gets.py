@@ -296,6 +296,17 @@ for kind in (ValueError, lambda: BlockingIOError(11, "again"), lambda: Unavailab
 """
         self.assert_prints(WARM % HASTE + PLACES + program, "True\n" * 3)
 
+    def test_an_error_during_the_wake_up_of_the_io_thread_arrives(self):
+        program = """
+from unittest import mock
+kv = blocking.Client(peers)
+kv.get("key")
+with mock.patch.object(blocking.calls.worker.loop, "_csock") as waking:
+    waking.send.side_effect = TimeoutError("too late"), BlockingIOError(11, "full")
+    print(fails(TimeoutError, lambda: kv.get("key")))
+"""
+        self.assert_prints(program, "too late\n")
+
     def test_each_error_of_a_signal_handler_arrives(self):
         program = """
 import errno, random, signal

@@ -110,8 +110,12 @@ class Storm:
             return signal.setitimer(signal.ITIMER_REAL, 0)
 
 
+def has_free_socket():
+    return any(each.free for each in [*direct_gets._slots.values()])
+
+
 def storm_blocking(storm, call, peers):
-    direct_gets.GETS_BEFORE_DIAL = 1
+    direct_gets.GETS_BEFORE_DIAL, direct_gets.IDLE_SECONDS = 1, 0.1
     direct_gets.REDIAL_SECONDS = direct_gets.REFUSED_REDIAL_SECONDS = 0
     with blocking.Client(peers, timeout_seconds=20) as kv:
 
@@ -120,8 +124,11 @@ def storm_blocking(storm, call, peers):
                 result(call(kv)).send(None)
 
         work()
-        # Most calls only wait on this thread, but a recent get runs here.
-        for _ in range(SIGNALS * (10 if call is CALLS["recent get"] else 1)):
+        # Most calls only wait on this thread, but a recent get runs here once it has a socket.
+        is_direct = call is CALLS["recent get"]
+        for number in range(SIGNALS * (10 if is_direct else 1)):
+            while is_direct and number % 10 == 0 and not has_free_socket():
+                work()
             storm.interrupt(work)
         work()
 

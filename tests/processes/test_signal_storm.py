@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from shutil import which
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -87,8 +86,6 @@ class OperandTests(SynchronousTestCase):
     def test_each_unsafe_operation_has_small_operands(self):
         """For a new one, find the bound of its operands, and list it. Or avoid the operation."""
         skip_unless_compiled()
-        if not which("objdump"):
-            raise SkipTest("objdump is missing")
         (library,) = Path(kvtwist.__file__).parents[1].glob("*__mypyc.*")
         listing = subprocess.check_output(("objdump", "-d", library), text=True)
         for callee, bounds in REVIEWED.items():

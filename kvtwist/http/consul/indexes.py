@@ -104,5 +104,6 @@ def _as_outage() -> Iterator[None]:
         yield
     except OutcomeUnknown as error:
         if isinstance(refusal := error.__cause__, DiskFull | Forbidden):
-            raise refusal from None  # of a later attempt; the first does no harm if it is applied
+            # A later attempt was refused. The first one does no harm if it is applied.
+            raise refusal from None
         raise Unavailable("the write of the listing's index got no answer") from error

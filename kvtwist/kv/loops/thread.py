@@ -31,6 +31,18 @@ class _Loop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return real_seconds()
 
+    def _write_to_self(self) -> None:
+        """Wake the loop from another thread.
+
+        asyncio ignores each `OSError` here, also the `TimeoutError` of a signal handler.
+        """
+        try:
+            if (waking := self._csock) is not None:  # type: ignore[attr-defined]
+                waking.send(b"\0")
+        except OSError as error:
+            if error.errno in (None, errno.ETIMEDOUT):  # not from a socket that never blocks
+                raise
+
 
 class LoopThread:
     """The thread that runs the event loop of all clients in one process. It starts with the first

@@ -499,3 +499,29 @@ class NoMemoryTests(SynchronousTestCase):
             arguments = [(b"value", Large())]  # noqa: RUF012
 
         self.assertRaises(MemoryError, request_box, Send, b"1", {"value": 1})
+
+
+class InterruptionTests(SynchronousTestCase):
+    def test_only_an_error_that_repeats_is_a_fault_of_the_value(self) -> None:
+        """A signal handler raises only once."""
+        errors = [TimeoutError("while writing"), None, TimeoutError("while reading")]
+
+        class Text(amp.Unicode):
+            def toString(self, text: str) -> bytes:
+                return self.interrupted(super().toString(text))
+
+            def fromString(self, data: bytes) -> str:
+                return self.interrupted(super().fromString(data))
+
+            def interrupted(self, result):
+                if errors and (error := errors.pop(0)):
+                    raise error
+                return result
+
+        class Send(amp.Command):
+            arguments = [(b"text", Text())]  # noqa: RUF012
+
+        read = codec_of(Send).read_arguments
+        self.assertRaises(TimeoutError, request_box, Send, b"1", {"text": "a"})
+        self.assertRaises(TimeoutError, read, {b"text": b"a"})
+        self.assertIn("text: 'utf-8'", str(self.assertRaises(ValueError, read, {b"text": b"\xff"})))

@@ -223,7 +223,7 @@ class _Cancellation:
                 raise
             self.in_doubt += is_unknown
             if cancelled := await self.delete(jobs[:half]) + await self.delete(jobs[half:]):
-                self.in_doubt -= is_unknown  # that attempt would have left no job, and now fails
+                self.in_doubt -= is_unknown  # a job was still there, so nothing had been applied
             return cancelled
 
     async def follow(self, stored_id: bytes) -> None:
