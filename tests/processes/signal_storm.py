@@ -26,7 +26,7 @@ SIGNALS = 500
 SIGNALS_PER_CLIENT = 25
 """An exception in its event loop can leave an asyncio client in any state."""
 KEYS = [f"key:{number}" for number in range(10)]
-_names = (f"name:{os.getpid()}:{number}" for number in count())
+_names = map("name:{}".format, count())  # an exception would end a generator
 
 
 async def result(value):

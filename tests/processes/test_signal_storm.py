@@ -12,7 +12,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 import kvtwist
-from tests.client.test_forms import NodeCase
+from kvtwist.testing.processes import Processes
 from tests.processes.signal_storm import CALLS, NODES
 
 SMALL_FACTORS = {
@@ -61,9 +61,14 @@ def skip_unless_compiled():
         raise SkipTest("only the wheel has compiled code: make compiled test-compiled")
 
 
-class StormTests(NodeCase):
-    def assert_survives(self, form, calls):
+class StormTests(SynchronousTestCase):
+    def setUp(self):
         skip_unless_compiled()
+        self.node = Processes(1)
+        self.addCleanup(self.node.close)
+        self.node.found()
+
+    def assert_survives(self, form, calls):
         command = sys.executable, "-m", "tests.processes.signal_storm", form, self.node.peers
         root = Path(__file__).parents[2]
         ended = subprocess.run(
