@@ -221,7 +221,7 @@ class ConfigTests(ScriptTestCase):
     def test_a_restore_edits_any_spelling_of_an_option(self):
         join = """# stays\n  "join" = [\n  'kv1:8001', # ]\n  'kv2:8001',\n]\n replace = true\n"""
         (self.directory / "join").write_text(join)
-        self.on("kv2", f"sed -i -e '1r join' -e 1d -e s/data-dir/data_dir/ {CONFIG}")
+        self.on("kv2", f"sed -i -e '1r join' -e 1d {CONFIG}")
         self.on("kv1", f'sed -i "1s/\\[/[\\n/" {CONFIG}; chown kvtwist {CONFIG}')
         self.on("kv1", f"chmod 600 {CONFIG}")
         self.assert_restores()
@@ -346,7 +346,7 @@ class InstallTests(ScriptTestCase):
 
     def test_a_node_that_has_never_run_takes_any_ca(self):
         self.systemctl("stop", "kv1")
-        self.on("kv1", f"rm -r {DATA}")
+        self.on("kv1", f"rm -r {DATA}; sed -i s/data-dir/data_dir/ {CONFIG}")
         self.issue(self.other_ca, "kv1")
         self.at_desk(f"{self.INSTALL} kv1")
         self.on("kv1", f"cmp kv1.pem {PEM}")
