@@ -149,20 +149,16 @@ list_members() {
 
 addresses() { printf ,%s:8001 "$@" | cut -c2-; }
 
-# Prints each member that runs and is not among the arguments, after a space.
+# Prints each member that is alive and is not among the arguments, after a space.
 unnamed_members() {
-    local members name host liveness
+    local members name liveness
     members=$(list_members "$(addresses "$@")")
     if [[ -z $members ]]; then
         say "cannot list the members, so nothing confirms that you have named all hosts"
         return
     fi
-    while read -r name host liveness; do
-        [[ " $* " != *" $name "* ]] || continue
-        # The cluster may not know yet that a node runs.
-        if [[ $liveness == alive ]] || { is_locked && [[ $(on_host state < /dev/null) == active ]]; }; then
-            printf ' %s' "$name"
-        fi
+    while read -r name _ liveness; do
+        [[ $liveness != alive || " $* " == *" $name "* ]] || printf ' %s' "$name"
     done <<< "$members"
 }
 

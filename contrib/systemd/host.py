@@ -78,7 +78,7 @@ def remove_option(name: str) -> None:
 
 
 def add_join(address: str) -> None:
-    write_config(f"join = ['{address}']\n{read_config()}")
+    write_config(f"join = ['{address}']\n{without(read_config(), 'join')}")
 
 
 # -- certificates -------------------------------------------------------------------------------
@@ -100,10 +100,16 @@ def node_name(certificate: bytes) -> str:
     return certificate[found.end() : found.start(2) + ord(found[1])].decode() if found else ""
 
 
-def objections(role: str, name: str) -> Iterator[str]:
-    """Yield what speaks against the certificates on standard input, whatever their dates.
+def has_expired(certificate: bytes) -> bool:
+    """The validity is the first pair of times. Until 2049, DER gives a year only two digits."""
+    found = re.search(rb"\x17\x0d\d{12}Z\x17\x0d([0-4]\d{11})Z", certificate)
+    return found is not None and found[1].decode() < time.strftime("%y%m%d%H%M%S", time.gmtime())
 
-    :param role: ``admin`` for the operator's, or ``node`` for a replacement of the node's.
+
+def objections(holder: str, name: str) -> Iterator[str]:
+    """Yield what speaks against the certificates on standard input.
+
+    :param holder: ``admin`` for the operator's, or ``node`` for a replacement of the node's.
     :param name: what the operator calls that file.
     """
     path, theirs = certificate_path(), certificates(sys.stdin.read())
@@ -112,8 +118,10 @@ def objections(role: str, name: str) -> Iterator[str]:
         yield f"{path} has no certificate, so nothing shows which cluster this host belongs to"
     elif not {*ours[1:]} & {*theirs[1:]}:
         yield f"{path} shares no CA with {name}, so this host may belong to another cluster"
-    elif role == "node" and node_name(ours[0]) != node_name(theirs[0]):
+    elif holder == "node" and node_name(ours[0]) != node_name(theirs[0]):
         yield f"{name} is not for the node {node_name(ours[0])}, which is on this host"
+    elif holder == "node" and theirs[0] != ours[0] and has_expired(theirs[0]):
+        yield f"{name} has expired, and is not the certificate that this host has"
 
 
 def certificate_name() -> Iterator[str]:

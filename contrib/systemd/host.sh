@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The steps that run on a host. common.sh sends this text with each call; $0 is the host's name.
-# The functions examine_* change nothing that the host uses.
+# The functions examine_* change no node, option, certificate or package.
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022
@@ -151,7 +151,11 @@ remove_join() { py remove_option join; }
 # -- the package ---------------------------------------------------------------------------------
 
 # receive NAME < FILE
-receive() { (umask 077 && mkdir -p "$incoming" && cat > "$incoming/$1"); }
+# A reboot or a kill may have left the files of an earlier run.
+receive() {
+    find . -maxdepth 1 -name '.kvtwist-????????????????' ! -name "${incoming##*/}" -exec rm -r {} +
+    (umask 077 && mkdir -p "$incoming" && cat > "$incoming/$1")
+}
 
 receive_units() {
     [[ ! -e $incoming/units ]] || fail "you have named this host twice, under different names"
@@ -239,7 +243,6 @@ keep_release() {
 # Prints "present" if the wheel $1 is installed, or else "missing".
 examine_install() {
     local found
-    [[ ! -e $incoming/node.pem ]] || py check_certificate "$incoming/node.pem" "$0.pem"
     found=$(state)
     if has_package "$1" && { has_units || [[ ! $found =~ ^(inactive|failed)$ ]]; }; then
         has_units || say "the units differ from yours, and stay while the node runs: upgrade.sh replaces them"
@@ -252,6 +255,12 @@ examine_install() {
         fail "a node runs from another wheel, or on an earlier Python: use upgrade.sh"
     examine_wheel "$1"
     echo missing
+}
+
+# receive_certificate < FILE
+receive_certificate() {
+    receive node.pem
+    py check_certificate "$incoming/node.pem" "$0.pem"
 }
 
 # install_package WHEEL present|missing
@@ -295,7 +304,7 @@ END
 
 # -- upgrade.sh ----------------------------------------------------------------------------------
 
-# Prints "upgraded" if the node runs from the wheel $1, "old", "stopped", or "unused".
+# Prints "upgraded" if the node runs from the wheel $1, "old", "stopped", or "package-only".
 examine_upgrade() {
     local found
     [[ -d $venv ]] || fail "kvtwist is not installed: run install.sh"
@@ -310,7 +319,7 @@ examine_upgrade() {
     case $found in
         running) echo old ;;
         stopped) echo stopped ;;
-        *) say "no node will be started here, because $found" && echo unused ;;
+        *) say "no node will be started here, because $found" && echo package-only ;;
     esac
 }
 
@@ -323,10 +332,21 @@ upgrade_node() {
     refuse_users_of_environment
     [[ $found == inactive ]] || systemctl stop kvtwist
     install_release "$1"
-    [[ $2 == unused ]] || systemctl start kvtwist
+    [[ $2 == package-only ]] || systemctl start kvtwist
 }
 
 # -- restore.sh ----------------------------------------------------------------------------------
+
+# Prints the name of the host if a node runs here. A host can have other names than its node gives it.
+running_node() {
+    local found
+    refuse_units 'kvtwist@*'
+    found=$(state)
+    [[ ! $found =~ ^(inactive|failed)$ ]] || return 0
+    found=$(options advertise)
+    found=${found%:*}
+    echo "${found:-$0}"
+}
 
 # Prints the options `peers` and `partitions`, unless a restore cannot work here.
 examine_restore() {

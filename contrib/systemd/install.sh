@@ -8,7 +8,7 @@
 #   --peers         the cluster's initial members, also when you add a host later
 #   --package-only  install only kvtwist and its units, as for a proxy
 #   --contrib       the contrib/ of the wheel's release; by default the one with this script
-#   --force         replace a node's certificate although HOST.pem has another CA or name
+#   --force         replace a node's certificate although HOST.pem has another CA or name, or has expired
 
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "$0")/common.sh"
@@ -37,13 +37,17 @@ states=()
 for host in "${hosts[@]}"; do
     say "checking $host"
     send_release "$wheel"
-    [[ -n $package_only ]] || on_host receive node.pem < "$host.pem"
     state=$(on_host examine_install "${wheel##*/}")
     [[ $state =~ ^(present|missing)$ ]] || fail "$host has answered: $state"
     states+=("$state")
     [[ -n $package_only ]] || examine_certificate node "$host.pem"
 done
 end_examination
+
+# Only now, because the file has a private key, which no host of another cluster may get.
+for host in "${hosts[@]}"; do
+    [[ -n $package_only ]] || on_host receive_certificate < "$host.pem"
+done
 
 for index in "${!hosts[@]}"; do
     host=${hosts[index]}

@@ -8,8 +8,6 @@ silence_seconds=45
 unnamed_wait_seconds=10
 sessions='' named_sessions='' locked=' ' pipes=''
 
-is_locked() { [[ $locked == *" $host "* ]]; }
-
 heartbeats() {
     exec 2> /dev/null
     while kill -0 $$ && echo; do sleep 1; done
@@ -39,15 +37,14 @@ cluster_hosts() {
 
 # lock_host named|unnamed
 lock_host() {
-    local answer='' session limit=-r
-    [[ $1 == named ]] || limit=-rt$unnamed_wait_seconds
+    local answer='' session seconds=$((24 * 3600)) # SSH ends the wait for a named host
+    [[ $1 == named ]] || seconds=$unnamed_wait_seconds
     mkfifo "$pipes/$host"
     # shellcheck disable=SC2029 # it is quoted for the host's shell
     ssh "root@$host" "$(host_command hold_lock $silence_seconds)" < <(heartbeats) > "$pipes/$host" &
     session=$!
     sessions+=" $session"
-    # shellcheck disable=SC2162,SC2229 # $limit has the options
-    while read "$limit" answer && [[ ! $answer =~ ^(locked|busy)$ ]]; do :; done < "$pipes/$host"
+    while read -rt $seconds answer && [[ ! $answer =~ ^(locked|busy)$ ]]; do :; done < "$pipes/$host"
     if [[ $answer == locked ]]; then
         locked+="$host "
         [[ $1 == unnamed ]] || named_sessions+=" $host:$session"

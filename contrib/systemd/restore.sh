@@ -6,7 +6,7 @@
 #
 #   --digest   what `kvcli check BACKUP` has printed
 #   --force    go on although the hosts seem to be another cluster than that of KVTWIST_CERT
-#              or KVTWIST_PEERS
+#              or KVTWIST_PEERS, or a node seems to run on an unnamed host
 #   --timeout  of each wait; by default 600
 
 # shellcheck source-path=SCRIPTDIR
@@ -45,13 +45,25 @@ done
 # A node that went on running would serve the old cluster.
 unnamed=$(unnamed_members "${hosts[@]}")
 [[ -z $unnamed ]] || fail "these members are alive, so they must be among the hosts:$unnamed"
+# The cluster may not answer, or may not know yet that a node runs.
+for host in $locked; do
+    [[ " ${hosts[*]} " != *" $host "* ]] || continue
+    if ! name=$(on_host running_node < /dev/null); then
+        doubt "cannot tell whether a node runs on $host"
+    elif [[ -n $name && " ${hosts[*]} " != *" $name "* ]]; then
+        doubt "a node runs on this host, so it must be among the hosts: $host"
+    fi
+done
 
 # Clusters can share a CA. The members' names do not depend on how KVTWIST_PEERS spells their hosts.
 names="($(IFS='|' && echo "${hosts[*]//./[.]}"))"
 if [[ -n ${KVTWIST_PEERS:-} && ! ,${KVTWIST_PEERS// /} =~ ,$names: ]]; then
     members=$(list_members "$KVTWIST_PEERS" 2> /dev/null | cut -d' ' -f1 | xargs)
-    [[ -z $members || " $members " =~ \ $names\  ]] ||
+    if [[ -z $members ]]; then
+        say "KVTWIST_PEERS names none of these hosts, and does not answer, so only the CA confirms their cluster"
+    elif [[ ! " $members " =~ \ $names\  ]]; then
         doubt "KVTWIST_PEERS leads to a cluster without these hosts. Its members are: $members"
+    fi
 fi
 end_examination
 

@@ -27,16 +27,21 @@ for host in "${hosts[@]}"; do
     examine_certificate admin "$KVTWIST_CERT"
     send_release "$wheel"
     state=$(on_host examine_upgrade "${wheel##*/}")
-    [[ $state =~ ^(unused|stopped|upgraded|old)$ ]] || fail "$host has answered: $state"
+    [[ $state =~ ^(package-only|stopped|upgraded|old)$ ]] || fail "$host has answered: $state"
     states+=("$state")
 done
 end_examination
 
+nodes='' others=''
 for index in "${!hosts[@]}"; do
-    [[ ${states[index]} == unused ]] || continue
     host=${hosts[index]}
-    say "installing only the package on $host"
-    on_host upgrade_node "${wheel##*/}" unused
+    if [[ ${states[index]} == package-only ]]; then
+        say "installing only the package on $host"
+        on_host upgrade_node "${wheel##*/}" package-only
+        others+=" $host"
+    else
+        nodes+=" $host"
+    fi
 done
 for state in stopped upgraded old; do
     for index in "${!hosts[@]}"; do
@@ -51,5 +56,8 @@ for state in stopped upgraded old; do
         if [[ $state == stopped ]]; then states[index]=upgraded; else wait_for_node; fi
     done
 done
-unnamed=$(unnamed_members "${hosts[@]}")
-say "upgraded ${hosts[*]}${unnamed:+. These members are alive, but were not named:$unnamed}"
+if [[ -n $nodes ]]; then
+    unnamed=$(unnamed_members "${hosts[@]}")
+    say "upgraded$nodes${unnamed:+. These members are alive, but were not named:$unnamed}"
+fi
+[[ -z $others ]] || say "no node runs on these hosts, which have only got the package:$others"

@@ -213,7 +213,12 @@ class OtherClusterTests(ScriptTestCase):
         self.systemctl("start", "kv3")
         (self.directory / "members.kv1").write_text("kv1 kv2 kv3")
         self.refuses(RESTORE, "must be among the hosts: kv3")
+        (self.directory / "members.kv1").unlink()  # as with an expired certificate
+        self.on("kv2", f"sed -i 1s/kv1/kv3/ {CONFIG}")
+        self.refuses(RESTORE, "must be among the hosts: kv3")
         self.systemctl("stop", "kv3")
+        (self.directory / "alias.proc").symlink_to("kv1.proc")
+        (self.directory / "members.kv1").write_text("alias kv1 kv2 kv3")
         self.assert_restores()
 
 
@@ -307,6 +312,9 @@ def wrapping_ssh(body):
 
 CUT = wrapping_ssh("""[[ $1$2 != root@kv2*"'restore_data'"* ]] && plain_ssh "$@" """)
 MUTE = wrapping_ssh("""if [[ $1 == root@mute ]]; then cat > /dev/null; else plain_ssh "$@"; fi""")
+NO_KEYS = wrapping_ssh("""
+    [[ $2 != *"'receive_certificate' " && $2 != *"'node.pem' " ]] || touch key_was_sent
+    plain_ssh "$@" """)
 DEAF = wrapping_ssh("""
     [[ $2 == *"'hold_lock'"* ]] || { plain_ssh "$@"; return; }
     while read -r; do [[ -e asleep ]] || echo; done | { plain_ssh "$@"; cat > /dev/null; }""")
@@ -332,15 +340,22 @@ class InstallTests(ScriptTestCase):
         self.at_desk("cp kv2.pem original; cp kv3.pem kv2.pem")
         self.refuses(f"{self.INSTALL} kv2", "not for the node kv2")
         self.at_desk("cp admin.pem kv2.pem")
-        self.refuses(f"{self.INSTALL} kv2", "not the certificate of a node")
+        self.refuses(f"{self.INSTALL} --force kv2", "not the certificate of a node")
         self.at_desk("head -c 300 original > kv2.pem")
-        self.refuses(f"{self.INSTALL} kv2", "lacks a certificate")
+        self.refuses(f"{self.INSTALL} --force kv2", "lacks a certificate")
+
+    def test_an_expired_certificate_replaces_no_other(self):
+        self.issue(self.ca, "kv1", age_days=100)
+        self.refuses(f"{self.INSTALL} kv1", "kv1.pem has expired", "--force")
+        self.on("kv1", f"cp kv1.pem {PEM}")
+        self.at_desk(f"{self.INSTALL} kv1")
 
     def test_another_ca_needs_force(self):
         self.at_desk("cp kv2.pem original")
         self.issue(self.ca, "kv1")
         self.issue(self.other_ca, "kv2")
-        self.refuses(f"{self.INSTALL} kv1 kv2", "shares no CA with kv2.pem", "--force")
+        self.refuses(f"{NO_KEYS}{self.INSTALL} kv1 kv2", "shares no CA with kv2.pem", "--force")
+        self.assertFalse((self.directory / "key_was_sent").exists())
         self.at_desk(f"{self.INSTALL} --force kv2")
         self.on("kv2", f"cmp kv2.pem {PEM}; cmp original {PEM}.old")
 
@@ -380,6 +395,7 @@ class UpgradeTests(ScriptTestCase):
         said = self.at_desk(f"upgrade.sh {NEW} kv2")
         self.assertEqual((self.version("kv2"), self.pid("kv2")), ("2", ""))
         self.assertIn(reason, said)
+        self.assertNotIn("upgraded", said)
 
     def test_no_node_starts_that_has_never_run(self):
         self.systemctl("stop", "kv2")
@@ -397,7 +413,7 @@ class UpgradeTests(ScriptTestCase):
 
     def test_a_stopped_node_starts(self):
         self.systemctl("stop", "kv2")
-        self.on("kv2", "echo 1 > /run/ExecMainCode; echo 143 > /run/ExecMainStatus")
+        self.on("kv2", "echo 2 > /run/ExecMainCode; echo 15 > /run/ExecMainStatus")
         self.at_desk(f"upgrade.sh {NEW} kv2")
         self.assertNotEqual(self.pid("kv2"), "")
 
