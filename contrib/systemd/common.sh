@@ -42,6 +42,8 @@ read_arguments() {
             printf -v "${name//-/_}" yes
         elif [[ $argument == --*=?* && $known == *" ${name#--} "* ]]; then
             printf -v "${name#--}" %s "${argument#*=}"
+        elif [[ $known == *" ${name#--} "* ]]; then
+            refuse "cannot use $argument without a value: write $name=VALUE"
         else
             refuse "cannot use $argument"
         fi
@@ -54,7 +56,8 @@ check_hosts() {
     local seen=' ' name
     (($#)) || refuse "the hosts are missing"
     for name; do
-        [[ $name =~ $host_pattern && $name != *.whl ]] || refuse "'$name' is not a host name"
+        [[ $name != *.whl ]] || refuse "'$name' is not a host name: pass only one wheel"
+        [[ $name =~ $host_pattern ]] || refuse "'$name' is not a host name, which has no user, port or comma"
         [[ $seen != *" $name "* ]] || refuse "$name is named twice"
         seen+="$name "
     done
@@ -120,7 +123,7 @@ examine_certificate() {
 
 end_examination() {
     host=
-    ((doubts == 0)) || [[ -n $force ]] || fail "nothing was changed. If you do mean this, add --force"
+    ((doubts == 0)) || [[ -n $force ]] || fail "nothing was changed. Check the hosts, your directory and KVTWIST_CERT. If you do mean this, add --force"
 }
 
 # Sends the wheel $1 and the units to $host. Other files near the units may be secrets.
@@ -135,7 +138,7 @@ send_release() {
 
 # It asks the node on $host, so no variable can make it look at another cluster.
 wait_for_cluster() {
-    say "waiting until the cluster of $host has all its replicas"
+    say "waiting until the cluster of $host has all its replicas, for up to $timeout s. Start any node that is down"
     kvcli --peers="$host:8001" status --wait --timeout="$timeout" > /dev/null ||
         fail "$host or its cluster is not ready: see kvcli status"
 }

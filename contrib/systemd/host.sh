@@ -37,7 +37,7 @@ refuse_units() {
 }
 
 options() {
-    [[ -f $config ]] || fail "$config is missing: run install.sh first"
+    [[ -f $config ]] || fail "$config is missing: run install.sh first, or leave out a host that has no node"
     py options "$@"
 }
 
@@ -279,7 +279,7 @@ install_package() {
 
 # configure_node PEERS
 configure_node() {
-    local pem=/etc/kvtwist/node.pem
+    local peers pem=/etc/kvtwist/node.pem
     getent passwd kvtwist > /dev/null || useradd --system --user-group --shell /usr/sbin/nologin kvtwist
     install -d -m 750 -g kvtwist /etc/kvtwist
     install -m 600 -o kvtwist "$incoming/node.pem" $pem.new
@@ -287,6 +287,8 @@ configure_node() {
     mv $pem.new $pem
     if [[ -e $config ]]; then
         say "$config stays as it is"
+        peers=$(options peers)
+        [[ ${peers//:8001/} == "$1" ]] || say "its peers are $peers, and differ from --peers"
         return
     fi
     cat > $config.new <<END

@@ -28,7 +28,10 @@ else
     [[ -z ${KVTWIST_PEERS:-} || ,${KVTWIST_PEERS// /} =~ ,(${peers//,/|}): ]] ||
         refuse "--peers has no host of KVTWIST_PEERS. To add a host, keep the cluster's --peers. For another cluster, unset KVTWIST_PEERS"
     for host in "${hosts[@]}"; do
-        [[ -r $host.pem ]] || fail "$host.pem is missing: run kvcli cert node $host"
+        [[ -r $host.pem ]] || fail "$host.pem is missing: check the name, or run kvcli cert node $host"
+    done
+    for name in "${initial[@]}"; do
+        [[ -e $name.pem ]] || say "warning: --peers has $name, but there is no $name.pem. Is that name misspelt?"
     done
 fi
 

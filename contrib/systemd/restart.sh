@@ -22,6 +22,7 @@ end_examination
 
 for host in "${operands[@]}"; do
     wait_for_cluster
+    say "restarting $host"
     on_host restart_node
     wait_for_node
 done

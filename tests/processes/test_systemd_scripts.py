@@ -375,6 +375,12 @@ class InstallTests(ScriptTestCase):
             self.on("kv1", f"cmp kv1.pem {PEM}")
         self.assertEqual(self.pid("kv1"), before)
 
+    def test_misspelt_peers_get_a_warning(self):
+        said = self.at_desk(f"install.sh --peers=kv1,kv22 {OLD} kv1")
+        self.assertIn("there is no kv22.pem", said)
+        self.assertIn("its peers are kv1:8001,kv2:8001", said)
+        self.assertNotIn("peers", self.at_desk(f"{self.INSTALL} kv1"))
+
     def test_no_host_is_installed_unless_all_can_be(self):
         self.systemctl("stop", "kv1")
         self.refuses(f"install.sh --peers=kv1,kv2 {NEW} kv1 kv2", "use upgrade.sh")
