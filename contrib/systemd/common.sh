@@ -12,7 +12,7 @@ timeout=600
 force=
 host=
 doubts=0
-again=${0##*/}
+advice="When you are ready, run ${0##*/} again" # after a failure or Ctrl-C
 host_pattern='^[A-Za-z0-9][A-Za-z0-9_.-]*$'
 export KVTWIST_CERT=${KVTWIST_CERT:-admin.pem}
 
@@ -102,7 +102,7 @@ source "$here/lock.sh"
 begin() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    trap '(($? == 0)) || say "stopped${host:+ at $host}. When you are ready, run $again again"; unlock' EXIT
+    trap '(($? == 0)) || say "stopped${host:+ at $host}. $advice"; unlock' EXIT
     lock_cluster "$@"
 }
 
@@ -124,6 +124,7 @@ examine_certificate() {
 end_examination() {
     host=
     ((doubts == 0)) || [[ -n $force ]] || fail "nothing was changed. Check the hosts, your directory and KVTWIST_CERT. If you do mean this, add --force"
+    advice="Nodes may be down until you have run ${0##*/} again"
 }
 
 # Sends the wheel $1 and the units to $host. Other files near the units may be secrets.
@@ -138,9 +139,9 @@ send_release() {
 
 # It asks the node on $host, so no variable can make it look at another cluster.
 wait_for_cluster() {
-    say "waiting until the cluster of $host has all its replicas, for up to $timeout s. Start any node that is down"
+    say "waiting until the cluster of $host has all its replicas, for up to $timeout s"
     kvcli --peers="$host:8001" status --wait --timeout="$timeout" > /dev/null ||
-        fail "$host or its cluster is not ready: see kvcli status"
+        fail "$host or its cluster is not ready: see kvcli status, and start any node that is down"
 }
 
 # list_members ADDRESSES
@@ -157,7 +158,7 @@ unnamed_members() {
     local members name liveness
     members=$(list_members "$(addresses "$@")")
     if [[ -z $members ]]; then
-        say "cannot list the members, so nothing confirms that you have named all hosts"
+        say "warning: cannot list the members, so nothing confirms that you have named all hosts"
         return
     fi
     while read -r name _ liveness; do

@@ -46,6 +46,7 @@ for host in "${hosts[@]}"; do
     [[ -n $package_only ]] || examine_certificate node "$host.pem"
 done
 end_examination
+advice="When you are ready, run install.sh again" # it stops no node that works
 
 # Only now, because the file has a private key, which no host of another cluster may get.
 for host in "${hosts[@]}"; do

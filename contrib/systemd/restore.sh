@@ -69,7 +69,7 @@ end_examination
 
 time=$(date +%FT%T)
 for host in "${hosts[@]}"; do
-    say "stopping $host, and renaming its data to *.old-$time"
+    say "stopping $host, and renaming any data to *.old-$time"
     on_host set_data_aside "$time"
 done
 for host in "${initial[@]}"; do
@@ -78,6 +78,6 @@ for host in "${initial[@]}"; do
 done
 for host in "${initial[@]}"; do on_host remove_join; done
 
-again=start.sh
+advice="The data is restored, but the nodes may be down, and lack join. Now run start.sh ${hosts[*]}"
 start_nodes "${hosts[@]}"
 say "restored"

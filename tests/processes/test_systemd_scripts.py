@@ -205,7 +205,7 @@ class OtherClusterTests(ScriptTestCase):
         self.issue(self.ca, "admin", "kv1", age_days=100)
         self.on("kv1", f"cp kv1.pem {PEM}")
         self.systemctl("stop", *NODES)
-        self.assertIn("stopped at kv2", self.at_desk(f"{CUT}{RESTORE} || true"))
+        self.assertIn("stopped at kv2. Nodes may be down", self.at_desk(f"{CUT}{RESTORE} || true"))
         self.assert_restores(f"KVTWIST_PEERS=balancer:8001 {RESTORE}")
 
     def test_a_restore_finds_an_unnamed_node_of_unknown_liveness(self):
