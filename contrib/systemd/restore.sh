@@ -78,6 +78,6 @@ for host in "${initial[@]}"; do
 done
 for host in "${initial[@]}"; do on_host remove_join; done
 
-advice="The data is restored, but the nodes may be down, and lack join. Now run start.sh ${hosts[*]}"
+advice="The data is in place, but the nodes may be down, and lack join. Now run start.sh ${hosts[*]}"
 start_nodes "${hosts[@]}"
 say "restored"
