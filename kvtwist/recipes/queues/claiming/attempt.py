@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 from math import inf
 from typing import Any, Final
 
@@ -79,6 +80,7 @@ class Attempt:
         self.is_worker_stopping: Callable[[], bool] = lambda: False
         self._on_lost: Callable[[], None] = unheard
         self._write_error: KvtwistError | None = None
+        self._announcers = count()
 
     def fire(self, event: Event) -> Action:
         """Make one step. An action that writes is left to the caller."""
@@ -214,10 +216,17 @@ class Attempt:
         return None if action in (Action.NOTHING, Action.REMOVE) else self._move(action, "")
 
     def is_last_failure(self, error: BaseException) -> bool:
-        """Whether the job becomes a dead letter if its handler in ``work`` raises *error* now."""
+        """Whether the job becomes a dead letter if its handler in ``work`` raises *error* now.
+
+        A handler that hears yes announces that itself, so the worker then does not.
+        """
         event = Event.FAILURE if is_exit(error) else self.event_of(error)
         move = self.foreseen_move(Event.STOP if self.is_worker_stopping() else event)
-        return move is not None and move.is_dead
+        return move is not None and move.is_dead and self.is_first_to_announce()
+
+    def is_first_to_announce(self) -> bool:
+        """Whether the caller may announce the dead letter. Only one may, on whichever thread."""
+        return next(self._announcers) == 0
 
     async def set_alone(self, is_alone: bool) -> None:
         """Store whether the job runs alone. Under strict counting, its note always says so."""
