@@ -342,6 +342,7 @@ class Client(LoopClient, _view.HasTypedViews):
         attempts_max: int | None = ATTEMPTS_MAX,
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
+        jitter: float = 0.0,
     ) -> Queue:
         """Return the durable `Queue` with this `name`. This sends no request.
 
@@ -354,12 +355,18 @@ class Client(LoopClient, _view.HasTypedViews):
         :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
             even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
             with ``attempts_max=1``.
+        :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
+            that jobs which have failed together do not return together.
         """
-        layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
+        layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         pauses = policy.pauses_seconds or None
         return Queue(
             lambda: self._twisted().queue(
-                name, attempts_max=attempts_max, backoff=pauses, strict_attempts=strict_attempts
+                name,
+                attempts_max=attempts_max,
+                backoff=pauses,
+                strict_attempts=strict_attempts,
+                jitter=jitter,
             ),
             lambda: layout._replace(prefix=self._prefix + layout.prefix),
         )

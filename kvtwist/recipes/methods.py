@@ -137,6 +137,7 @@ class Recipes:
         attempts_max: int | None = ATTEMPTS_MAX,
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
+        jitter: float = 0.0,
     ) -> Queue:
         """Return the durable `Queue` with this `name`. This sends no request.
 
@@ -149,8 +150,10 @@ class Recipes:
         :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
             even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
             with ``attempts_max=1``.
+        :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
+            that jobs which have failed together do not return together.
         """
-        layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
+        layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         return Queue(source_of(self._kv, name, layout, policy))
 
     def queues(

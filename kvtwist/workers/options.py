@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from kvtwist.core.text import excerpt
 from kvtwist.core.units import parse_duration
-from kvtwist.recipes.queues.model.policy import checked_delay
+from kvtwist.recipes.queues.model.policy import checked_delay, checked_jitter
 from kvtwist.recipes.queues.working.worker import CONCURRENCY_MAX
 from kvtwist.workers.plan import PoolOptions
 
@@ -94,13 +94,23 @@ def parse_attempts(text: str) -> int | None:
     return None if text == "unlimited" else _count(text, 10**9, "--attempts is N or unlimited")
 
 
-def parse_policy(attempts: str | None, backoff: str | None, is_strict: bool) -> dict[str, object]:
+def parse_jitter(text: str) -> float:
+    with suppress(ValueError):
+        return checked_jitter(float(text))
+    raise ValueError(f"--jitter is a fraction from 0 to 1, such as 0.5, not {excerpt(text)}")
+
+
+def parse_policy(
+    attempts: str | None, backoff: str | None, is_strict: bool, jitter: str | None = None
+) -> dict[str, object]:
     """Return the fields of a queue's `Policy` that these options override."""
     policy: dict[str, object] = {"strict_attempts": True} if is_strict else {}
     if attempts is not None:
         policy["attempts_max"] = parse_attempts(attempts) or inf
     if backoff is not None:
         policy["pauses_seconds"] = parse_backoff(backoff)
+    if jitter is not None:
+        policy["jitter"] = parse_jitter(jitter)
     return policy
 
 

@@ -29,6 +29,7 @@ from kvtwist.workers.signals import starting as starting
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
+LOG_LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 
 
 def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()) -> None:
@@ -66,12 +67,18 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
         )
 
 
-def configure_logging() -> None:
-    """Show the worker's log on standard error, unless the application has chosen otherwise."""
+def configure_logging(level: str | None = None) -> None:
+    """Show the worker's log on standard error, unless the application has chosen otherwise.
+
+    :param level: for the root logger; one of `LOG_LEVELS`, in any case. The logger ``kvtwist``
+        keeps INFO, or the level that the application has given it.
+    """
     logger = logging.getLogger("kvtwist")
     if not logger.hasHandlers():
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    if not logger.level and not logger.isEnabledFor(logging.INFO):
+    if level:
+        logging.getLogger().setLevel(level.upper())
+    if not logger.level and (level or not logger.isEnabledFor(logging.INFO)):
         logger.setLevel(logging.INFO)
 
 

@@ -73,6 +73,11 @@ EXIT_FAILED: Final = 1
     help="The pauses between attempts. The last one repeats.  [default: 5s,1m,10m,1h]",
 )
 @click.option(
+    "--jitter",
+    metavar="FRACTION",
+    help="Lengthen each of those pauses by up to this fraction, from 0 to 1.  [default: 0]",
+)
+@click.option(
     "--strict-attempts",
     is_flag=True,
     help="Also count the attempts that a shutdown, an outage or a crash interrupts.",
@@ -97,6 +102,11 @@ EXIT_FAILED: Final = 1
     'A fifth item can be {"overlap": False}.',
 )
 @click.option("--prefix", help='The PREFIX that "kvcli queue list" shows. QUEUE begins with it.')
+@click.option(
+    "--log-level",
+    type=click.Choice(("debug", "info", "warning", "error", "critical"), case_sensitive=False),
+    help="The level of the root logger, which other libraries inherit. kvtwist's own stays info.",
+)
 @click.pass_obj
 def work(
     invocation: Invocation,
@@ -114,9 +124,11 @@ def work(
     no_watchdog: bool,
     attempts: str | None,
     backoff: str | None,
+    jitter: str | None,
     strict_attempts: bool,
     schedules: str | None,
     prefix: str | None,
+    log_level: str | None,
     **work_options: Any,
 ) -> None:
     """Call a Python function for each job of the queues.
@@ -148,7 +160,7 @@ def work(
     try:
         with process.starting():
             try:
-                given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
+                given["policy"] = options.parse_policy(attempts, backoff, strict_attempts, jitter)
                 given["pool"] = options.parse_pool(
                     pool,
                     jobs_per_process,
@@ -178,7 +190,7 @@ def work(
                 raise click.UsageError(str(error)) from error
             if not command_line.CHILD:
                 application.check_prefixes()
-        process.configure_logging()
+        process.configure_logging(log_level)
         if not command_line.CHILD:
             # Log handlers, such as Sentry's, set variables, which are not those of the imports.
             copy_context().run(application.warn_of_conflicting_settings)

@@ -60,9 +60,10 @@ def checked_queue(
     attempts_max: int | None,
     backoff: Duration | Iterable[Duration] | None,
     strict_attempts: bool | None = None,
+    jitter: float = 0.0,
 ) -> tuple[Layout, Policy]:
     layout = Layout(helper_prefix("queue", name))
-    return layout, checked_policy(attempts_max, backoff, strict_attempts)
+    return layout, checked_policy(attempts_max, backoff, strict_attempts, jitter)
 
 
 class NamedQueue:
@@ -125,7 +126,7 @@ class Queue(NamedQueue, HasTypedJobs):
         """
         source = self._source
         known = known_queue(source.kv, source.whole.dead)
-        policy = Policy(pauses_seconds=source.policy.pauses_seconds)
+        policy = Policy(pauses_seconds=source.policy.pauses_seconds, jitter=source.policy.jitter)
         return Queue(source._replace(known=known, layout=source.layout.dead, policy=policy))
 
     def put(

@@ -243,7 +243,8 @@ class Attempt:
 
     def _move(self, action: Action, cause: BaseException | str) -> Move:
         text = cause if isinstance(cause, str) else error_text(cause)
-        move = next_move(action, self.note, self.source.policy, text, self.source.seconds())
+        policy, now_seconds = self.source.policy, self.source.seconds()
+        move = next_move(action, self.note, policy, text, now_seconds, id_of(self.place))
         is_dead = move.is_dead or self.note.buried_after
         if is_dead and not move.note.traceback and not isinstance(cause, str):
             return move._replace(note=move.note._replace(traceback=traceback_text(cause)))

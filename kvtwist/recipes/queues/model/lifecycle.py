@@ -189,15 +189,25 @@ class Move(NamedTuple):
     is_dead: bool
 
 
-def next_move(action: Action, note: Note, policy: Policy, error: str, now_seconds: float) -> Move:
-    """Return the move of an *action* that puts back the running job with this *note*."""
+def next_move(
+    action: Action,
+    note: Note,
+    policy: Policy,
+    error: str,
+    now_seconds: float,
+    stored_id: bytes = b"",
+) -> Move:
+    """Return the move of an *action* that puts back the running job with this *note*.
+
+    :param stored_id: the job's id, from which its jitter is derived.
+    """
     # A dead letter keeps the cause of its death when somebody who looks at it presses Ctrl-C.
     if action is not Action.RELEASE and not (action is Action.RECORD and note.buried_after):
         note = note.with_error(error, now_seconds)
     match action:
         case Action.COUNT | Action.BURY:
             note = note.ended()._replace(counted=note.counted + 1, lost=0)
-            seconds = policy.failure_pause_seconds(note)
+            seconds = policy.failure_pause_seconds(note, stored_id)
         case Action.RECORD:
             note = note.ended()._replace(interrupted=note.interrupted + 1)
             seconds = policy.interruption_pause_seconds(note)

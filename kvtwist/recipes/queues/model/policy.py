@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
+from hashlib import blake2b
 from itertools import islice
 from math import inf
 from typing import Final, NamedTuple
@@ -27,11 +28,13 @@ class Policy(NamedTuple):
     """The arguments of ``queue``.
 
     :ivar pauses_seconds: after the first failure, the second, and so on; empty: the default.
+    :ivar jitter: each of those pauses is longer by up to this fraction.
     """
 
     attempts_max: float = inf
     pauses_seconds: tuple[float, ...] = ()
     strict_attempts: bool | None = None
+    jitter: float = 0.0
 
     @property
     def is_strict(self) -> bool:
@@ -43,8 +46,14 @@ class Policy(NamedTuple):
         uncounted_max = self.attempts_max + UNCOUNTED_SPARE
         return note.counted >= self.attempts_max or note.lost + note.interrupted >= uncounted_max
 
-    def failure_pause_seconds(self, note: Note) -> float:
-        return _pause_seconds(self.pauses_seconds or TAKE_PAUSES_SECONDS, note.counted)
+    def failure_pause_seconds(self, note: Note, stored_id: bytes) -> float:
+        """The jitter is a hash of the job and its attempt, so the log and the write agree."""
+        seconds = _pause_seconds(self.pauses_seconds or TAKE_PAUSES_SECONDS, note.counted)
+        if not self.jitter:
+            return seconds
+        digest = blake2b(b"%s %d" % (stored_id, note.attempt), digest_size=4).digest()
+        extra_seconds = seconds * self.jitter * int.from_bytes(digest) / 2**32
+        return min(seconds + int(extra_seconds * 1000) / 1000, TTL_SECONDS_MAX)
 
     def interruption_pause_seconds(self, note: Note) -> float:
         """It ignores the backoff, so that one deployment delays no job."""
@@ -53,7 +62,7 @@ class Policy(NamedTuple):
     def for_work(self) -> Policy:
         """The same with the defaults of ``work``, in the place of those of ``take``."""
         pauses = self.pauses_seconds or WORK_PAUSES_SECONDS
-        return Policy(self.attempts_max, pauses, bool(self.strict_attempts))
+        return self._replace(pauses_seconds=pauses, strict_attempts=bool(self.strict_attempts))
 
 
 def _pause_seconds(pauses: tuple[float, ...], times: int) -> float:
@@ -64,18 +73,28 @@ def checked_policy(
     attempts_max: int | None,
     backoff: Duration | Iterable[Duration] | None,
     strict_attempts: bool | None,
+    jitter: float = 0.0,
 ) -> Policy:
     most = inf if attempts_max is None else checked_count("attempts_max", attempts_max, 10**9)
     if not isinstance(strict_attempts, bool | None):
         raise TypeError(f"strict_attempts is True, False or None, not {strict_attempts!r}")
     if backoff is None:
-        return Policy(most, (), strict_attempts)
+        return Policy(most, (), strict_attempts, checked_jitter(jitter))
     is_several = isinstance(backoff, Iterable) and not isinstance(backoff, str | bytes)
     given = islice(backoff, PAUSES_MAX) if is_several else [backoff]  # type: ignore[arg-type]
     pauses = tuple(checked_delay(each, "a pause of backoff") for each in given)
     if not pauses:
         raise ValueError("backoff is empty: it needs at least one pause, such as 0")
-    return Policy(most, pauses, strict_attempts)
+    return Policy(most, pauses, strict_attempts, checked_jitter(jitter))
+
+
+def checked_jitter(jitter: object) -> float:
+    usage = "jitter is a fraction of the pause from 0 to 1, such as 0.5"
+    if isinstance(jitter, bool) or not isinstance(jitter, int | float):
+        raise TypeError(f"{usage}, not {type(jitter).__name__}")
+    if not 0 <= jitter <= 1:
+        raise ValueError(f"{usage}, not {jitter}")
+    return float(jitter)
 
 
 def checked_delay(delay_seconds: object, name: str = "delay_seconds") -> float:
