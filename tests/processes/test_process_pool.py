@@ -15,7 +15,7 @@ from tests.manual import block
 from tests.processes.nodes import KVCLI, Processes
 
 APPLICATION = """
-import asyncio, contextlib, contextvars, ctypes, datetime, os, subprocess, threading, time
+import asyncio, contextlib, contextvars, ctypes, datetime, logging, os, subprocess, threading, time
 from kvtwist import errors
 from kvtwist.blocking import Client, Condition, Get, Increment, Put
 
@@ -55,6 +55,10 @@ def everything(job):
 def ignore_an_error(job):
     with contextlib.suppress(TypeError):
         job.done(when=7)
+
+def log(job):
+    logging.getLogger("library").info("a secret")
+    logging.getLogger("library").warning("a problem")
 
 def divide(job):
     1 / 0
@@ -211,6 +215,13 @@ class PoolTests(SynchronousTestCase):
             self.assertRegex(divided.error, r"^ZeroDivisionError.*app\.py")
             self.assertIn("in divide", divided.traceback)
             self.assertIn("app.py", divided.traceback.splitlines()[1])
+
+    def test_children_have_the_log_level(self):
+        self.assertIn("INFO a secret", self.drain("log")[0])
+        output, _ = self.drain("log", "--log-level WARNING")
+        self.assertNotIn("a secret", output)
+        self.assertIn("WARNING a problem", output)
+        self.assertIn("INFO working on", output)
 
     def test_a_crash_fails_one_job_and_children_are_recycled(self):
         _, crashed, *ids = self.drain("crash pid pid pid", "--jobs-per-process 2")
