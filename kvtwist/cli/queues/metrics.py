@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.web import http
 
+from kvtwist.cli.queues.renewal import IndexRenewal
 from kvtwist.cli.show import Printer, field_of
 from kvtwist.client import Client
 from kvtwist.concurrency.waiting import SingleFlight
@@ -191,6 +193,8 @@ class Exporter:
         self._prefix = prefix
         self._count_max = count_max
         self._collecting: SingleFlight[Reply] = SingleFlight()
+        self._renewal = IndexRenewal(self._kv, lambda text: printer.error(f"warning: {text}"))
+        self._renewing: SingleFlight[None] = SingleFlight()
         self._queues: list[CappedStats] | None = None
         self._schedules: list[tuple[Layout, ScheduleInfo]] = []
         self._workers: list[tuple[Layout, WorkerInfo]] = []
@@ -224,6 +228,8 @@ class Exporter:
             self._has_failed, self._queues = True, None
             return Reply(f"{printable(why)}\n", status=http.SERVICE_UNAVAILABLE)
         self._has_failed, self._began_seconds = False, began_seconds
+        # The scrape does not wait for this, because writes can hang while reads work.
+        self._renewing.run(None, partial(self._renewal.renew, [q.stats for q in self._queues]))
         return self._reply(self._queues)
 
     def _reply(self, queues: Sequence[CappedStats]) -> Reply:

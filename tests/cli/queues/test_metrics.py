@@ -10,11 +10,14 @@ from twisted.trial.unittest import SkipTest
 from kvtwist.cli.client_log import PrintedLog
 from kvtwist.cli.queues.metrics import Exporter
 from kvtwist.cli.show import Printer
+from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import Unavailable
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues import inspection
+from tests.certificates import Certificates
 from tests.cli.queues.case import QueueCommandCase
 from tests.cli.test_show import Console
-from tests.durable import SteadyDisk
+from tests.durable import DurableCluster, SteadyDisk
 from tests.web.metrics import read_metrics
 
 AGE = "kvtwist_queue_metrics_age_seconds"
@@ -70,6 +73,44 @@ class MetricsTests(QueueCommandCase):
         command = ["promtool", "check", "metrics"]
         ran = subprocess.run(command, input=text.encode(), capture_output=True)
         self.assertEqual((ran.returncode, ran.stderr), (0, b""))
+
+    def age_the_index(self, client, ttl_seconds):
+        async def age():
+            async for each in client.scan(INDEX_PREFIX):
+                await client.touch(each.key, ttl_seconds)
+
+        self.wait(age())
+
+    def test_a_queue_with_jobs_stays_listed(self):
+        self.bury("dead")
+        self.result(self.client.with_prefix("app:").queue("later").put("", delay_seconds=10**7))
+        empty = self.client.queue("empty")
+        self.result(empty.cancel(self.result(empty.put(""))))
+        self.age_the_index(self.client, 5)
+        self.scrape()
+        self.cluster.run(8)
+        self.assertEqual([q.name for q in self.result(self.client.queues())], [b"app:later", b"q"])
+        before = self.versions()
+        self.patch(KV, "touch", lambda *_: self.fail("a fresh entry was renewed"))
+        self.scrape()
+        self.cluster.run(1)
+        self.assertEqual(self.versions(), before)
+
+    def test_a_read_only_certificate(self):
+        self.cluster = DurableCluster(1, 4)
+        certificates = self.cluster.certificates = Certificates()
+        self.cluster.start_node(1)
+        self.cluster.run(2)
+        writer, console = self.cluster.client(), Console(self)
+        self.result(writer.queue("q").put(""))
+        reader = self.cluster.client(cert=certificates.client((b"",), ()))
+        self.exporter = Exporter(reader, Printer(False), b"")
+        warning = "the queue 'q' has jobs, but leaves the metrics in 20.0 days"
+        for days, warnings in ((30, 0), (20, 1), (20, 1)):
+            self.age_the_index(writer, days * 86_400)
+            self.assertEqual(self.scrape().status, 200)
+            self.cluster.run(1)
+            self.assertEqual([warning in x for x in console.err.splitlines()], [True] * warnings)
 
     def test_one_collection_at_a_time(self):
         calls, queues = [], self.client._queue_stats
