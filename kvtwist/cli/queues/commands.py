@@ -16,6 +16,7 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.quantities import DELAY
+from kvtwist.cli.queues.django_tasks import resolve_id, task_job_id
 from kvtwist.cli.queues.output import (
     print_job,
     print_jobs,
@@ -51,6 +52,15 @@ def _checked_id(_: click.Context, __: click.Parameter, given: str | None) -> str
     return given
 
 
+def _job_or_task_id(
+    context: click.Context, parameter: click.Parameter, given: str | None
+) -> str | None:
+    """The id that Django logs also has the queue's name, so it can be longer than a job's."""
+    job_id = given and task_job_id(context.params.get("name") or b"", given)
+    _checked_id(context, parameter, job_id or given)
+    return given
+
+
 def _id_unless_all(
     context: click.Context, parameter: click.Parameter, given: str | None
 ) -> str | None:
@@ -58,7 +68,7 @@ def _id_unless_all(
         raise click.UsageError("Missing argument ID, or --all.", context)
     if given is not None and context.params.get("is_all"):
         raise click.UsageError("ID and --all exclude each other.", context)
-    return _checked_id(context, parameter, given)
+    return _job_or_task_id(context, parameter, given)
 
 
 _prefix_option = click.option(
@@ -75,6 +85,8 @@ def queue_group() -> None:
     NAME is what "kvcli queue list" prints. The queue of with_prefix("app:").queue("mail") is
     app:mail there, with the PREFIX app:. That of queue("app:mail") is another one, without a
     PREFIX. If both exist, choose with --prefix=app: or --prefix=''.
+
+    For a Django task, ID can also be the one that Django logs: QUEUE:JOB_ID.
 
     Looking changes nothing. Texts are escaped as by `kvcli scan`, and cut in tables; --json is
     exact. An unknown queue or job exits with 1.
@@ -112,7 +124,7 @@ async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all:
 
 @data_command(group=queue_group)
 @bytes_argument("name")
-@click.argument("job_id", metavar="[ID]", required=False, callback=_checked_id)
+@click.argument("job_id", metavar="[ID]", required=False, callback=_job_or_task_id)
 @click.option(
     "--state",
     type=click.Choice(("waiting", "delayed", "running", "dead")),
@@ -124,6 +136,7 @@ async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all:
     metavar="N",
     help=f"Print N jobs at most.  [default: {LIMIT}]",
 )
+@click.option("--reverse", is_flag=True, help="Reverse the order, so the newest come first.")
 @_prefix_option
 @json_too
 async def show(
@@ -133,24 +146,31 @@ async def show(
     job_id: str | None,
     state: JobState | None,
     limit: int | None,
+    reverse: bool,
     prefix: bytes | None,
 ) -> int:
     """Print the jobs of a queue, or all details of one job.
 
     Jobs come in the order of their due times, and then the dead letters. Times are in UTC. With
     --state=running, the table also has the start, the worker and the progress of each attempt.
+    On a terminal, it shows a Django task as its name and arguments.
     """
+    from kvtwist.recipes.queues.inspection import listed
+
     if job_id is not None and (state or limit):
         raise ConfigurationError("--state and --limit choose among jobs: leave out them or ID")
+    if job_id is not None and reverse:
+        raise ConfigurationError("--reverse orders a list of jobs: leave out it or ID")
     if (named := await _existing(client, printer, name, prefix)) is None:
         return EXIT_NOT_FOUND
     if job_id is not None:
+        job_id = await resolve_id(named.queue, name, job_id)
         if (job := await named.queue.show(job_id)) is None:
             return await _no_job(printer, named, name, job_id)
         print_job(printer, job)
         return EXIT_OK
     limit = limit or LIMIT
-    jobs = await named.queue.list(state, limit=limit + 1)
+    jobs = await listed(named.queue._source, state, limit + 1, reverse)
     print_jobs(printer, jobs[:limit], state == "running")
     if len(jobs) > limit:
         printer.flush()
@@ -232,6 +252,7 @@ async def retry(
         else:
             printer.line(f"{counted(number, 'job')} retried")
         return EXIT_OK
+    job_id = await resolve_id(named.queue, name, job_id)
     is_retried = await named.queue.retry(job_id)
     job = None if is_retried else await named.queue.show(job_id)
     if printer.as_json:
@@ -243,14 +264,21 @@ async def retry(
 
 
 def _confirm_cancelling(
-    invocation: Invocation, name: bytes, is_all: bool, prefix: bytes | None, **_: object
+    invocation: Invocation,
+    name: bytes,
+    is_all: bool,
+    state: str | None,
+    prefix: bytes | None,
+    **_: object,
 ) -> None:
     async def amount(client: Client) -> str:
         from kvtwist.cli.queues.names import find
 
-        stats = await (await find(client, name, prefix, is_strict=True)).queue.stats()
+        queue = (await find(client, name, prefix, is_strict=True)).queue
+        stats = await (queue.dead_letters if state else queue).stats()
+        dead = f"{counted(stats.dead, 'dead letter')} of the queue {excerpt(name)}"
         jobs = counted(stats.waiting + stats.delayed + stats.running, "job")
-        return f"{jobs} and {counted(stats.dead, 'dead letter')} of the queue {excerpt(name)}"
+        return dead if state else f"{jobs} and {dead}"
 
     if is_all:
         confirm_in_cluster(invocation, "cancel", amount, always_waits=True)
@@ -267,6 +295,7 @@ def _confirm_cancelling(
 @click.option(
     "--all", "is_all", is_flag=True, is_eager=True, help="Remove all jobs and dead letters."
 )
+@click.option("--state", type=click.Choice(("dead",)), help="With --all, only the dead letters.")
 @_prefix_option
 @yes_option
 @json_too
@@ -276,15 +305,19 @@ async def cancel(
     name: bytes,
     job_id: str | None,
     is_all: bool,
+    state: str | None,
     prefix: bytes | None,
 ) -> int:
     """Remove a job in any state.
 
     If the job is running, its worker can no longer commit it. On a terminal, --all asks first.
-    It is not atomic, and jobs that are put meanwhile may stay.
+    It is not atomic, and jobs that are put meanwhile may stay. With --state=dead, a job that is
+    retried meanwhile stays.
     """
     from kvtwist.recipes.queues.queue import cancel_all
 
+    if state and not is_all:
+        raise ConfigurationError("--state chooses among jobs: leave it out, or replace ID by --all")
     if (named := await _existing(client, printer, name, prefix, is_strict=is_all)) is None:
         return EXIT_NOT_FOUND
     fields = queue_fields(name, named.prefix)
@@ -299,7 +332,8 @@ async def cancel(
             printer.error(f"warning: {message}")
 
         try:
-            number = await cancel_all(named.queue, report, warn)
+            queue = named.queue.dead_letters if state else named.queue
+            number = await cancel_all(queue, report, warn)
         finally:
             progress.clear()
         if printer.as_json:
@@ -307,6 +341,7 @@ async def cancel(
         else:
             printer.line(f"{counted(number, 'job')} cancelled")
         return EXIT_OK
+    job_id = await resolve_id(named.queue, name, job_id)
     is_cancelled = await named.queue.cancel(job_id)
     if printer.as_json:
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
@@ -417,6 +452,8 @@ async def metrics(
 
     Each request for /metrics counts the jobs of the queues whose names begin with PREFIX. During an
     outage the answer is 503. After a restore of the cluster, it exits.
+
+    It keeps an unused queue that has jobs in the index, or warns if it may not write there.
     """
     from twisted.internet import reactor
 

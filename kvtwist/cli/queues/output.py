@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from kvtwist.cli.queues.django_tasks import read_task
 from kvtwist.cli.show import Printer, field_of, json_of, table
 
 if TYPE_CHECKING:
@@ -17,6 +20,7 @@ if TYPE_CHECKING:
 NAME_LETTERS_MAX: Final = 100
 """Of names and ids in a table. They are typed again, so only absurd ones are cut."""
 TEXT_LETTERS_MAX: Final = 40
+ARGUMENT_LETTERS_MAX: Final = 24
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -96,14 +100,15 @@ def print_jobs(printer: Printer, jobs: Sequence[JobInfo], only_running: bool = F
         for each in jobs:
             printer.object(_job_fields(each))
         return
-    is_wide = only_running or printer.columns_max is not None
+    is_terminal = printer.columns_max is not None
+    is_wide = only_running or is_terminal
     rows = [
         (
             _cut(each.id.encode(), NAME_LETTERS_MAX),
             each.state,
             _cut(b"%d" % each.attempts, TEXT_LETTERS_MAX),
             _time(each.due_at),
-            _cut(each.value, TEXT_LETTERS_MAX),
+            (is_terminal and _task_cell(each.value)) or _cut(each.value, TEXT_LETTERS_MAX),
             _cut((each.error or "").encode(), TEXT_LETTERS_MAX),
             *(_attempt_cells(each) if is_wide and each.state == "running" else ("", "", "")),
         )
@@ -111,6 +116,18 @@ def print_jobs(printer: Printer, jobs: Sequence[JobInfo], only_running: bool = F
     ]
     head = ("ID", "STATE", "ATTEMPTS", "DUE", "VALUE", "LAST ERROR")
     _print_table(printer, (*head, "STARTED", "WORKER", "PROGRESS"), rows, optional=3)
+
+
+def _task_cell(value: bytes) -> str | None:
+    """Return a Django task as a call, because its cut JSON would hide the end of its name."""
+    if (task := read_task(value)) is None:
+        return None
+    show = partial(json.dumps, ensure_ascii=False)
+    words = [*map(show, task.args), *(f"{key}={show(each)}" for key, each in task.kwargs.items())]
+    name, arguments = (
+        each[:1000].encode(errors="backslashreplace") for each in (task.name, ", ".join(words))
+    )
+    return f"{_cut(name, NAME_LETTERS_MAX)}({_cut(arguments, ARGUMENT_LETTERS_MAX)})"
 
 
 def _attempt_cells(job: JobInfo) -> tuple[str, str, str]:

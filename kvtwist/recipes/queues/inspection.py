@@ -110,13 +110,28 @@ async def entries(kv: KV, layout: Layout, place: bytes = b"") -> AsyncGenerator[
                 yield each
 
 
+async def _entries_backwards(kv: KV, layout: Layout) -> AsyncGenerator[Entry]:
+    """All jobs, from the last one. Unlike `entries`, it waits for transactions in doubt."""
+    end, carried, is_end = None, list[Item](), False
+    while not is_end:
+        scan = kv.scan(layout.places, end=end, limit=PAGE_KEYS, reverse=True)
+        page = [each async for each in scan]
+        is_end, end = len(page) < PAGE_KEYS, page[-1].key if page else None
+        found, carried = layout.whole_entries(carried + page, is_end)
+        for each in found:
+            if each.job is not None:
+                yield each
+
+
 async def count_jobs(kv: KV, layout: Layout) -> int:
     return sum([1 async for _ in entries(kv, layout)])
 
 
-async def listed(source: Source, state: JobState | None, limit: float) -> list[JobInfo]:
+async def listed(
+    source: Source, state: JobState | None, limit: float, reverse: bool = False
+) -> list[JobInfo]:
     chosen: list[Found] = []
-    async with aclosing(_all(source, state)) as jobs:
+    async with aclosing(_all(source, state, reverse)) as jobs:
         async for found in jobs:
             if state in (None, state_of(source, found)):
                 chosen.append(found)
@@ -215,11 +230,14 @@ def _parts(layout: Layout) -> list[Layout]:
     return [*dict.fromkeys((layout, layout.dead))]
 
 
-async def _all(source: Source, state: JobState | None) -> AsyncGenerator[Found]:
+async def _all(
+    source: Source, state: JobState | None, reverse: bool = False
+) -> AsyncGenerator[Found]:
     await source.read_clock(True)
-    for part in _parts(source.layout):
+    read = _entries_backwards if reverse else entries
+    for part in _parts(source.layout)[:: -1 if reverse else 1]:
         if state is None or (state == "dead") == (part == part.dead):
-            async with aclosing(entries(source.kv, part)) as jobs:
+            async with aclosing(read(source.kv, part)) as jobs:
                 async for entry in jobs:
                     yield Found(part, entry)
 

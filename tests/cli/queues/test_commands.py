@@ -13,8 +13,9 @@ from kvtwist.cli.shell import completions
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.kv.kv import KV
+from kvtwist.recipes.queues import inspection
 from kvtwist.recipes.queues.managing import repair
-from kvtwist.recipes.queues.model.layout import stored
+from kvtwist.recipes.queues.model.layout import Layout, stored
 from tests.certificates import Certificates
 from tests.cli.files.test_check import Terminal
 from tests.cli.queues.case import QueueCommandCase
@@ -113,6 +114,58 @@ class CommandTests(QueueCommandCase):
         self.assertIn("Cancel 3 jobs and 1 dead letter of the queue 'q' in cluster", question)
         self.assertFalse(has_countdown)
         self.assertEqual(len(self.result(self.jobs.list())), 4)
+
+    def ids(self, *words):
+        return [each["id"] for each in self.objects("show", "q", *words)]
+
+    def test_cancel_dead_letters(self):
+        self.fill()
+        questions = []
+        self.patch(confirmation, "is_wanted", lambda _: True)
+        self.patch(confirmation, "_ask", lambda question, _: not questions.append(question))
+        self.refuses(2, "--state chooses among jobs", "cancel", "q", "waiting", "--state=dead")
+        with self.assertRaises(click.BadParameter):
+            self.kvcli("cancel", "q", "--all", "--state=waiting")
+        self.assertEqual(
+            self.kvcli("cancel", "q", "--all", "--state=dead"), (0, "1 job cancelled\n", "")
+        )
+        self.assertIn("Cancel 1 dead letter of the queue 'q' in cluster", *questions)
+        self.assertEqual(self.ids(), ["running", "waiting", "delayed"])
+
+    def test_cancel_dead_letters_spares_retried_jobs(self):
+        for job_id in ("old", "dies again", "retried"):
+            self.bury(job_id)
+        value_sizes = repair._value_sizes
+
+        async def after_the_listing(*arguments):
+            await self.jobs.retry("dies again")
+            async with self.jobs.take() as job:
+                await job.fail("again")
+            await self.jobs.retry("retried")
+            return await value_sizes(*arguments)
+
+        self.patch(repair, "_value_sizes", after_the_listing)
+        self.assertEqual(self.objects("cancel", "q", "--all", "--state=dead")[0]["cancelled"], 1)
+        self.assertEqual(self.ids(), ["retried", "dies again"])
+
+    def test_reverse(self):
+        self.bury("first")
+        self.fill()
+        forwards = self.objects("show", "q")
+        for keys in (1, 2, 3, 1000):
+            self.patch(inspection, "PAGE_KEYS", keys)
+            self.assertEqual(self.objects("show", "q", "--reverse"), forwards[::-1])
+        self.assertEqual(self.ids("--reverse", "--state=dead", "--limit=1"), ["dead"])
+        self.assertEqual(self.ids("--reverse", "--state=waiting"), ["waiting"])
+        self.refuses(2, "--reverse orders a list", "show", "q", "dead", "--reverse")
+
+    def test_reverse_reads_only_the_end(self):
+        ids = self.result(self.client.batch(*(self.jobs.enqueue("v") for _ in range(50))))
+        self.patch(inspection, "PAGE_KEYS", 5)
+        read, whole_entries = [], Layout.whole_entries
+        self.patch(Layout, "whole_entries", lambda *a: read.extend(a[1]) or whole_entries(*a))
+        self.assertEqual(self.ids("--reverse", "--limit=2"), [ids[-1], ids[-2]])
+        self.assertEqual(len(read), 5)
 
     def test_cancel_all_fails_halfway(self):
         """Exit code 3 would say that nothing was changed."""

@@ -1,11 +1,14 @@
 """``cancel_all``: its cost, and what it does beside producers, workers and itself."""
 
+from functools import partial
+
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 
 from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.managing import repair
 from kvtwist.recipes.queues.queue import cancel_all
+from tests.late_refusals import after_no_answer
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
 
@@ -167,6 +170,34 @@ class CancelAllTests(QueueCase):
             await cancel_all(self.jobs)
         limit = 18
         self.assertEqual((await cancel_all(self.jobs), await self.contents()), (40, {}))
+
+    async def bury_beside_a_limit(self, count, refusal):
+        """Make dead letters. Then a batch of over 18 operations gets ``refusal(send)``."""
+        await self.fill(count)
+        for _ in range(count):
+            async with self.jobs.take() as job:
+                await job.fail("no")
+        batch = KV.batch
+
+        def limited(kv, *operations, **options):
+            send = partial(batch, kv, *operations, **options)
+            return refusal(send) if len(operations) > 18 else send()
+
+        self.patch(KV, "batch", limited)
+
+    @simulated
+    async def test_retry_all_halves_its_batches_too(self):
+        errors = [after_no_answer(TooLarge("over the limit"))]
+        await self.bury_beside_a_limit(25, lambda _: fail(errors.pop() if errors else TooLarge("")))
+        self.assertEqual((await self.jobs.retry_all(), await self.jobs.count()), (25, 25))
+
+    @simulated
+    async def test_retry_all_reports_no_count_that_is_in_doubt(self):
+        error = after_no_answer(TooLarge("over the limit"))
+        await self.bury_beside_a_limit(4, lambda send: send().addCallback(lambda _: fail(error)))
+        with self.assertRaises(OutcomeUnknown):
+            await self.jobs.retry_all()
+        self.assertEqual(await self.jobs.count(), 4)
 
     @simulated
     async def test_a_lost_answer(self):

@@ -63,7 +63,7 @@ async def retry_all(source: Source) -> int:
 
     :raises NotDone: only if no job was retried; else `OutcomeUnknown`.
     """
-    dead, total, jobs = source.layout.dead, 0, list[Found]()
+    dead, counts, jobs = source.layout.dead, list[int](), list[Found]()
     await source.read_clock()
     moved = set[bytes]()
     try:
@@ -72,13 +72,15 @@ async def retry_all(source: Source) -> int:
                 moved.add(id_of(entry.place))
                 jobs.append(Found(dead, entry))
             if len(jobs) == AT_ONCE:
-                total, jobs = total + await _move_unchanged(source, jobs), []
-        return total + await _move_unchanged(source, jobs)
+                await _move_in_parts(source, jobs, counts)
+                jobs = []
+        await _move_in_parts(source, jobs, counts)
     except NotDone as error:
-        if not total:
+        if not (total := sum(counts)):
             raise
         message = f"{total:,} dead letters were retried, and others may remain: {error}"
         raise OutcomeUnknown(message, advice="") from error
+    return sum(counts)
 
 
 async def cancel(source: Source, stored_id: bytes) -> bool:
@@ -104,7 +106,8 @@ async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]
     """Cancel the jobs that are there now, and return their number.
 
     Listing them first lets the call end beside a producer. Jobs that have moved since are followed
-    last: that is slow, and meanwhile workers would move the rest.
+    last: that is slow, and meanwhile workers would move the rest. If *source* is the dead letters,
+    none is followed, so a job that was retried meanwhile stays, even if it has died again.
 
     :param warn: is called if the number may be too low.
     :raises NotDone: only if no job was cancelled; else `OutcomeUnknown`.
@@ -119,7 +122,8 @@ async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]
     batches = _batches(by_id.values(), await _value_sizes(source, max(by_id)))
     run = _Cancellation(source, lambda done: report(done, len(by_id)))
     await run.for_each(batches, run.delete, BATCHES_IN_FLIGHT)
-    await run.for_each(run.moved, run.follow, CANCELS_IN_FLIGHT)
+    if source.layout != source.layout.dead:
+        await run.for_each(run.moved, run.follow, CANCELS_IN_FLIGHT)
     total, errors = run.cancelled, run.errors
     is_unknown = run.in_doubt or any(isinstance(each, OutcomeUnknown) for each in errors)
     if errors and (total or is_unknown):
@@ -215,11 +219,8 @@ class _Cancellation:
                     unchanged.append((layout, place))
             return await self.delete(unchanged)
         except (TooLarge, OutcomeUnknown) as error:
-            # A gateway's database may allow fewer operations. After an attempt without an answer,
-            # that refusal is only the cause of the error.
-            is_unknown = isinstance(error, OutcomeUnknown)
-            refusal, half = error.__cause__ if is_unknown else error, len(jobs) // 2
-            if not (half and isinstance(refusal, TooLarge)):
+            is_unknown, half = isinstance(error, OutcomeUnknown), len(jobs) // 2
+            if not (half and _is_too_large(error)):
                 raise
             self.in_doubt += is_unknown
             if cancelled := await self.delete(jobs[:half]) + await self.delete(jobs[half:]):
@@ -233,9 +234,38 @@ class _Cancellation:
             self.gone += 1
 
 
+def _is_too_large(error: KvtwistError) -> bool:
+    """Whether a batch was refused for its size: a gateway's database may allow fewer operations.
+
+    After an attempt without an answer, that refusal is only the cause of the error.
+    """
+    return isinstance(error.__cause__ if isinstance(error, OutcomeUnknown) else error, TooLarge)
+
+
 def _deletes(layout: Layout, place: bytes) -> list[Delete]:
     """Return the writes that cancel the job at *place*."""
     return [*layout.remove(place), *layout.cleanup(place), Delete(layout.progress(id_of(place)))]
+
+
+async def _move_in_parts(source: Source, jobs: Sequence[Found], counts: list[int]) -> None:
+    """Move *jobs*, in halves if they are too many for one batch.
+
+    :param counts: gets the number of jobs that each batch has moved, even if a later one fails.
+    """
+    try:
+        counts.append(await _move_unchanged(source, jobs))
+    except (TooLarge, OutcomeUnknown) as error:
+        half, first = len(jobs) // 2, len(counts)
+        if not (half and _is_too_large(error)):
+            raise
+        try:
+            await _move_in_parts(source, jobs[:half], counts)
+            await _move_in_parts(source, jobs[half:], counts)
+        except NotDone:
+            if isinstance(error, TooLarge) or any(counts[first:]):
+                raise
+        if isinstance(error, OutcomeUnknown) and not any(counts[first:]):
+            raise  # only a job that was still there proves that nothing had been applied
 
 
 async def _move_unchanged(source: Source, jobs: Sequence[Found]) -> int:
