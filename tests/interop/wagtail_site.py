@@ -1,0 +1,221 @@
+"""A project from ``wagtail start`` on three nodes and PostgreSQL, and an editor for its admin."""
+
+from __future__ import annotations
+
+import atexit
+import json
+import sys
+import tomllib
+from contextlib import ExitStack, closing
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+import httpx2
+
+from kvtwist.blocking import Client
+from tests.interop.programs import HANG_SECONDS, clean, lack, output
+from tests.interop.servers import eventually
+from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, free_ports
+from tests.processes.postgresql import PostgresqlServer
+
+
+class Stack(NamedTuple):
+    python: Path
+    packages: tuple[str, ...]
+
+
+DJANGO_5 = Stack(Path(sys.executable), ("wagtail==7.4.5", "django==5.2.*"))
+DJANGO_6 = Stack(CHECKOUT / ".venv/django-python/bin/python", ("wagtail==8.1.1", "django==6.1.*"))
+FROM_PYPI = ("django-tasks==0.12.*", "gunicorn==27.0.1", "psycopg[binary]")
+
+SETTINGS = """\
+from .base import INSTALLED_APPS, STORAGES
+
+SECRET_KEY = "only for this test"
+ALLOWED_HOSTS = ["127.0.0.1"]
+DATABASES = {{
+    "default": {{
+        "ENGINE": "django.db.backends.postgresql",
+        "HOST": "127.0.0.1",
+        "PORT": {sql_port},
+        "USER": "kv",
+        "NAME": "postgres",
+        "CONN_MAX_AGE": None,
+        "ATOMIC_REQUESTS": True,
+    }},
+}}
+LOGGING = {{
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {{"stderr": {{"class": "logging.StreamHandler"}}}},
+    "root": {{"handlers": ["stderr"], "level": "WARNING"}},
+}}
+# This needs no collectstatic.
+STORAGES["staticfiles"]["BACKEND"] = "django.contrib.staticfiles.storage.StaticFilesStorage"
+
+INSTALLED_APPS += ["django.contrib.postgres", "kvtwist.django"]
+KVTWIST = {client!r}
+CACHES = {{"default": {{"BACKEND": "kvtwist.django.cache.KvtwistCache", "OPTIONS": {cache!r}}}}}
+SESSION_ENGINE = "kvtwist.django.sessions"
+TASKS = {{"default": {{"BACKEND": "kvtwist.django.tasks.KvtwistBackend", "OPTIONS": {tasks!r}}}}}
+"""
+"""For ``settings/local.py``, which the project's production settings import."""
+
+TASK_OPTIONS = {"on_commit": True, "attempts_max": 3}
+WORKER = "python manage.py kvworker --pool process --job-timeout 1m --log-level warning"
+USER = PASSWORD = "editor"
+HOME_PAGE = 3
+GIF = bytes.fromhex("47494638396101000100800000000000ffffff2c00000000010001000002024401003b")
+
+
+@cache
+def scripts(stack: Stack) -> Path:
+    """The ``bin`` of a virtual environment with *stack* and our dependencies. This needs PyPI."""
+    if not stack.python.exists():
+        raise lack(f"{stack.python} is not installed: see CONTRIBUTING.md")
+    processes = Processes(nodes=0)
+    atexit.register(processes.close)
+    directory = processes.directory
+    ours = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"]
+    output(directory, f"{stack.python}", "-m", "venv", "--without-pip", ".")
+    pip = (f"{stack.python}", "-m", "pip", f"--python={directory}", "--disable-pip-version-check")
+    output(directory, *pip, "install", "--no-compile", *stack.packages, *FROM_PYPI, *ours)
+    return directory / "bin"
+
+
+class Site:
+    """It runs between `start` and `close`. Only its settings differ from Wagtail's template.
+
+    :ivar cluster: it also runs the other programs, and has the project in its directory.
+    :ivar kv: a client of the cluster, for the test's own checks.
+    :ivar tasks: its handle of the task queue.
+    :ivar programs: gunicorn and the worker, by name.
+    """
+
+    def __init__(self, stack: Stack) -> None:
+        if reason := PostgresqlServer.missing():
+            raise lack(reason)
+        self._scripts = scripts(stack)
+        self._opened = ExitStack()
+        self.cluster = self._opened.enter_context(closing(Processes()))
+        (self.port,) = free_ports(1)
+        self.programs = {}
+
+    def start(self, node_options=(), cache_options=None, task_options=TASK_OPTIONS, settings=""):
+        """:param settings: more lines for them, for example with middleware."""
+        self.cluster.options = tuple(node_options)
+        self.cluster.found()
+        self.database = PostgresqlServer(self.cluster)
+        client = {"peers": self.cluster.peers, "timeout_seconds": SECONDS_MAX}
+        self.kv = self._opened.enter_context(Client(**client))
+        self.tasks = self.kv.with_prefix("django:").queue("default")
+
+        directory = self.cluster.directory
+        output(directory, *clean(f"{self._scripts}/wagtail", "start", "mysite", "."))
+        ours = SETTINGS.format(
+            sql_port=self.database.port,
+            client=client,
+            cache=cache_options or {},
+            tasks=task_options,
+        )
+        (directory / "mysite/settings/local.py").write_text(ours + settings)
+        self.manage("migrate")
+        self.manage("createsuperuser", "--no-input", f"--username={USER}", "--email=a@example.com")
+
+        self._serve("worker", WORKER)
+        self._serve("gunicorn", f"gunicorn --workers 2 --bind 127.0.0.1:{self.port} mysite.wsgi")
+        self.programs["gunicorn"].wait_for("Listening at", HANG_SECONDS)
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def manage(self, *arguments: str) -> str:
+        return output(self.cluster.directory, *self._command("python", "manage.py", *arguments))
+
+    def browser(self) -> httpx2.Client:
+        """A visitor with cookies of its own. Each thread needs one."""
+        url = f"http://127.0.0.1:{self.port}"
+        browser = httpx2.Client(base_url=url, timeout=HANG_SECONDS, trust_env=False)
+        return self._opened.enter_context(browser)
+
+    def wait_for_tasks(self) -> None:
+        """Wait until each task has succeeded, or is a dead letter."""
+
+        def are_over():
+            assert self.programs["worker"].status is None, "the worker has ended"
+            stats = self.tasks.stats()
+            return not (stats.waiting or stats.delayed or stats.running)
+
+        eventually("the tasks", are_over)
+
+    def leader_of_tasks(self) -> Program:
+        """The node that leads the partition of the task queue."""
+        where = json.loads(self.cluster.kvcli("where", "--json", "{django:default}").stdout)
+        return self.cluster.nodes[int(where["leader"].removeprefix("node-"))]
+
+    def logs(self) -> str:
+        return "\n".join(f"== {name}\n{each.output}" for name, each in self.programs.items())
+
+    def _serve(self, name: str, command: str) -> None:
+        self.programs[name] = self.cluster.run(self._command(*command.split()), name)
+
+    def _command(self, script: str, *arguments: str) -> tuple[str, ...]:
+        return clean(
+            f"PYTHONPATH={CHECKOUT}",
+            "PYTHONUNBUFFERED=1",
+            "DJANGO_SETTINGS_MODULE=mysite.settings.production",
+            f"DJANGO_SUPERUSER_PASSWORD={PASSWORD}",
+            f"{self._scripts}/{script}",
+            *arguments,
+        )
+
+
+class Editor:
+    """A user who is logged in. A request that fails raises, and is never repeated."""
+
+    def __init__(self, site: Site) -> None:
+        self._database, self._browser = site.database, site.browser()
+        self.get("/admin/login/")
+        self._submit("/admin/login/", {"username": USER, "password": PASSWORD})
+
+    def get(self, path: str, **query: str) -> str:
+        reply = self._browser.get(path, params=query)
+        assert reply.status_code == 200, f"GET {path}: {reply.status_code}"
+        return reply.text
+
+    def add_page(self, title: str) -> int:
+        """Publish a child of the home page, and return its id."""
+        self._publish(f"/admin/pages/add/home/homepage/{HOME_PAGE}/", title)
+        return int(self._database.sql("SELECT max(id) FROM wagtailcore_page"))
+
+    def rename_page(self, page: int, title: str) -> None:
+        self._publish(f"/admin/pages/{page}/edit/", title)
+
+    def finds_page(self, title: str) -> bool:
+        return f'href="/{_slug(title)}/"' in self.get("/search/", query=title)
+
+    def add_image(self, title: str) -> int:
+        """Upload an image, and return its id."""
+        self._submit("/admin/images/add/", {"title": title}, {"file": ("pixel.gif", GIF)})
+        return int(self._database.sql("SELECT max(id) FROM wagtailimages_image"))
+
+    def rename_image(self, image: int, title: str) -> None:
+        self._submit(f"/admin/images/{image}/", {"title": title})
+
+    def finds_image(self, image: int, title: str) -> bool:
+        return f'href="/admin/images/{image}/' in self.get("/admin/images/results/", q=title)
+
+    def _publish(self, path: str, title: str) -> None:
+        self._submit(path, {"title": title, "slug": _slug(title), "action-publish": "1"})
+
+    def _submit(self, path: str, fields: dict[str, str], files=None) -> None:
+        """Wagtail shows a refused form again, and a lost session leads to the login."""
+        token = {"csrfmiddlewaretoken": self._browser.cookies["csrftoken"]}
+        reply = self._browser.post(path, data=fields | token, files=files)
+        assert reply.status_code == 302, f"POST {path}: {reply.status_code}"
+        assert "/login/" not in reply.headers["Location"], f"POST {path}: logged out"
+
+
+def _slug(title: str) -> str:
+    return title.lower().replace(" ", "-")
