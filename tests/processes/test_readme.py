@@ -75,6 +75,7 @@ class DocumentTests(SynchronousTestCase):
         self.assert_runs("docs/guides/common-tasks.md")
 
     def test_guides_django(self):
+        """Its staging also runs the examples of "docs/guides/django-special.md"."""
         self.assert_runs("docs/guides/django.md")
 
     # `make test-django` runs "docs/guides/django-tasks.md", which needs Django 6.

@@ -71,7 +71,7 @@ class Systemd(Part):
     def step_a_restart_of_a_worker_loses_no_job(self):
         self.sh("kvcli cert client shop; scp shop.pem kv2:")
         self.on("kv2", "useradd --system shop; install -D -m 600 -o shop -t /etc/shop shop.pem")
-        script = block("guides/workers.md", "kvworker@shop")
+        script = block("operations/systemd.md", "enable --now kvworker@shop")
         self.on("kv2", script.replace("--concurrency 8", "--concurrency 2"))  # for one processor
         restart = "ssh kv2 systemctl restart kvworker@shop"
         self.assert_no_job_is_lost(restart, "/opt/kvtwist/bin/python /srv/shop/billing.py")
@@ -193,7 +193,9 @@ class Systemd(Part):
         self.on("kv3", "systemctl start kvtwist", fails=True)
         self.assertIn("ReadWritePaths=", self.on("kv3", "journalctl -u kvtwist -n 10"))
         self.on(
-            "kv3", block("operations/systemd.md", "RequiresMountsFor") + "systemctl restart kvtwist"
+            "kv3",
+            block("operations/systemd-special.md", "RequiresMountsFor")
+            + "systemctl restart kvtwist",
         )
         self.wait_for_probes()
 
