@@ -75,9 +75,12 @@ test-newest-python: $(FOR_TESTS) ## install and use kvtwist on a Python without 
 # Django 6 needs Python 3.12, and nodes with a disk need at most 3.14.
 DJANGO_PYTHON ?= python3.13
 DJANGO := $(VENV)/django
-test-django: $(DJANGO)/installed ## test the task backend and its guide on Django 6; DJANGO_PYTHON
-	@$(SEEDED) $(DJANGO)/bin/python -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin \
-		-o kvtwist_autouse=true tests/django_tasks/contract.py
+BACKPORT := $(VENV)/django-backport
+CONTRACT := -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin -o kvtwist_autouse=true \
+	tests/django_tasks/contract.py
+test-django: $(DJANGO)/installed $(BACKPORT)/installed ## test the task backend on Django 6, and on 5.2 with the backport; DJANGO_PYTHON
+	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(BACKPORT)/bin/python $(DJANGO)/bin/python $(CONTRACT)
+	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(DJANGO)/bin/python $(BACKPORT)/bin/python $(CONTRACT)
 	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner \
 		tests.processes.test_django_unredirected.UnredirectedTests.test_each_backend_refuses \
 		tests.processes.test_django_unredirected.UnredirectedTests.test_in_parallel
@@ -86,6 +89,12 @@ $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
 		--no-compile --editable . 'django==6.*' freezegun pytest-django opentelemetry-sdk
+	@touch $@
+
+$(BACKPORT)/installed: setup.py pyproject.toml
+	@$(BACKPORT)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(BACKPORT)
+	@$(BACKPORT)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
+		--no-compile --editable . 'django==5.2.*' 'django-tasks==0.12.*' freezegun pytest opentelemetry-sdk
 	@touch $@
 
 test-replay: $(FOR_ALL) ## run the last release's own tests on today's package

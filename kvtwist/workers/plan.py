@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from twisted.internet.defer import Deferred
+
 from kvtwist import aio, blocking
 from kvtwist.api.operations import Put
+from kvtwist.blocking import calls
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.recipes.queues.typed import TypedQueue
 from kvtwist.recipes.queues.working.scopes import scoped
@@ -98,8 +104,12 @@ def checked_consumer(
     pool: PoolOptions | None = None,
     job_scope: Any = None,
     first_write: Callable[[str, int], Put] | None = None,
+    announce: Callable[[str, bytes, Exception], None] | None = None,
 ) -> Consumer:
-    """Takes the arguments of ``work``, and raises `TypeError` or `ValueError` as that does."""
+    """Takes the arguments of ``work``, and raises `TypeError` or `ValueError` as that does.
+
+    :param announce: as in `Options`, but it runs on a thread of its own.
+    """
     options = checked_options(
         handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty, HANG_SECONDS
     )
@@ -110,7 +120,23 @@ def checked_consumer(
         handle = queue._decoding(handle)
     handle = scoped(handle, job_scope, is_async=isinstance(untyped(queue), aio.Queue))
     options = replace(options, logs_jobs=True, first_write=first_write)
+    if announce is not None:
+        options = replace(options, announce=partial(_on_new_thread, announce))
     return Consumer(untyped(queue), handle, options, policy or {}, pool or PoolOptions())
+
+
+def _on_new_thread(function: Callable[..., None], *arguments: object) -> Deferred[None]:
+    """Call *function* away from the I/O thread, where it could cost the worker its claims."""
+    loop, ended = asyncio.get_running_loop(), Deferred[None]()
+
+    def run() -> None:
+        try:
+            function(*arguments)
+        finally:
+            loop.call_soon_threadsafe(ended.callback, None)
+
+    calls.on_new_thread(run)
+    return shielded(ended)
 
 
 def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[QueueSchedule]:

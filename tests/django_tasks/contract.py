@@ -1,4 +1,4 @@
-"""The contract of ``django.tasks``, on Django 6 with real nodes and workers.
+"""The contract of ``django.tasks``, on Django 6 or with the backport, with real nodes and workers.
 
 ``make test-django`` runs this with kvtwist's pytest plugin, which redirects all clients.
 """
@@ -11,30 +11,39 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from unittest import SkipTest
 
 import django
 import pytest
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
-from django.tasks import default_task_backend, signals, task_backends
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
-from django.test import override_settings
+from django.db import transaction
+from django.test import TestCase, override_settings
 from freezegun import freeze_time
 from opentelemetry.sdk.trace import TracerProvider
 
-from kvtwist.blocking import Job
+from kvtwist.blocking import Job, Queue
 from kvtwist.blocking.log import thread_log
 from kvtwist.django.management.commands import kvworker
-from kvtwist.django.tasks import KvtwistBackend, loops
+from kvtwist.django.tasks import KvtwistBackend, commits, loops
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.records import Call, encoded, read_history
-from kvtwist.errors import DiskFull, JobFailed, LockLost
+from kvtwist.errors import DiskFull, JobFailed, LockLost, OutcomeUnknown, TooLarge
 from kvtwist.otel import Telemetry
 from kvtwist.testing.processes import Processes
+from tests.django_tasks import framework
+from tests.django_tasks.framework import (
+    InvalidTask,
+    TaskResultDoesNotExist,
+    TaskResultMismatch,
+    default_task_backend,
+    signals,
+    task_backends,
+)
 from tests.django_tasks.settings import BACKEND, TICK
 from tests.late_refusals import after_no_answer
 from tests.processes import test_readme
@@ -45,6 +54,7 @@ with pytest.MonkeyPatch.context() as patch:
     patch.setenv("DJANGO_SETTINGS_MODULE", SETTINGS)
     django.setup()
 shop = import_module("tests.django_tasks.shop")
+late_echo = shop.echo.using(backend="committing")
 
 
 def drain(*arguments):
@@ -78,10 +88,14 @@ def jobs(kvtwist_client):
 @pytest.fixture
 def start_worker(kvtwist_cluster):
     redirect = [f"{name}={value}" for name, value in os.environ.items() if "KVTWIST" in name]
-    command = ("env", *redirect, sys.executable, "-m", "django", "kvworker", "--settings", SETTINGS)
     names = iter("abc")
+
+    def start(*arguments, python=(sys.executable,)):
+        command = "env", *redirect, *python, "-m", "django", "kvworker", "--settings", SETTINGS
+        return processes.run((*command, *arguments), next(names))
+
     with closing(Processes(nodes=0)) as processes:
-        yield lambda *arguments: processes.run((*command, *arguments), next(names))
+        yield start
 
 
 @pytest.fixture
@@ -195,7 +209,7 @@ def test_an_error_keeps_its_class(kind, sent):
 
 
 def test_retries_keep_all_errors_and_finish_once(sent):
-    result = shop.act.using(backend="retrying").enqueue("raise", "return a set", "return")
+    result = shop.act.using(backend="retrying").enqueue("raise", "raise another", "return")
     drain("--backend=retrying")
     assert outcome(result) == ("SUCCESSFUL", 3, [shop.SoldOut, TypeError])
     assert result.started_at < result.last_attempted_at
@@ -351,7 +365,7 @@ def test_what_cannot_be_enqueued(jobs):
         with pytest.raises(InvalidTask):
             shop.echo.using(**change)
     with pytest.raises(InvalidTask, match="is not a task"):
-        django.tasks.task(shop.plain).enqueue()
+        framework.task(shop.plain).enqueue()
     with pytest.raises(TypeError):
         shop.echo.enqueue({1})
     assert jobs.count() == 0
@@ -433,7 +447,9 @@ def test_an_unknown_task_fails_by_default_and_names_the_option(jobs, put_unknown
     job = put_unknown()
     drain()
     assert jobs.show(job).state == "dead"
-    assert re.search("InvalidTask: cannot import.*unknown_task_seconds", jobs.show(job).error)
+    assert re.search(
+        "InvalidTask(Error)?: cannot import.*unknown_task_seconds", jobs.show(job).error
+    )
 
 
 @pytest.mark.parametrize("strict", [False, True])
@@ -485,6 +501,8 @@ def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
         ({"OPTIONS": {"unknown_task_seconds": "15m"}}, "unknown_task_seconds"),
         ({"OPTIONS": {"unknown_task_seconds": True}}, "unknown_task_seconds"),
         ({"OPTIONS": {"unknown_task_seconds": -1}}, "at least 0"),
+        ({"OPTIONS": {"on_commit": "yes"}}, "on_commit is True or False"),
+        ({"OPTIONS": {"jitter": -1}}, "jitter"),
         ({"OPTIONS": []}, "expected a dictionary"),
         ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
         ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),
@@ -525,6 +543,7 @@ def test_a_schedule_without_overlap(monkeypatch):
     assert [each.series.overlap for each in served] == [True, False]
 
 
+@pytest.mark.skipif(django.VERSION < (6,), reason="the backport pickles no tasks")
 def test_the_app_leaves_the_tasks_of_other_backends_picklable():
     program = (
         "import django, pickle, kvtwist.blocking; from django.conf import settings;"
@@ -637,6 +656,7 @@ def test_without_the_private_attributes_of_django_and_asgiref(monkeypatch):
     assert returned(result) == [[1], {}]
 
 
+@pytest.mark.skipif(django.VERSION < (6,), reason="the guide imports django.tasks")
 def test_the_guide(request):
     case = test_readme.DocumentTests()
     case.addCleanup = request.addfinalizer
@@ -653,3 +673,259 @@ def test_a_task_runs_in_the_trace_that_has_enqueued_it():
             results = shop.trace_id.enqueue(), shop.async_trace_id.enqueue()
         drain()
     assert {*map(returned, results)} == {str(request.context.trace_id)}
+
+
+def test_a_job_waits_for_the_commit(jobs, sent):
+    with transaction.atomic():
+        result = late_echo.enqueue(arguments := ["as enqueued"])
+        arguments.clear()
+        by_default = shop.echo.enqueue()
+        in_an_hour = late_echo.using(run_after=datetime.now(UTC) + timedelta(hours=1)).enqueue()
+        of_a_coroutine = async_to_sync(late_echo.aenqueue)()
+        assert ([each.id for each in jobs.list()], len(sent)) == ([job_id(by_default)], 1)
+        with pytest.raises(TaskResultDoesNotExist):
+            result.refresh()
+        with pytest.raises(TypeError):
+            late_echo.enqueue({1})
+    assert (jobs.count(), len(sent)) == (4, 4)
+    drain()
+    assert (returned(result), returned(of_a_coroutine)) == ([[["as enqueued"]], {}], [[], {}])
+    assert outcome(in_an_hour)[0] == "READY"
+
+
+def test_a_rollback_drops_only_its_jobs(jobs):
+    with suppress(shop.SoldOut), transaction.atomic():
+        late_echo.enqueue()
+        raise shop.SoldOut
+    with transaction.atomic():
+        kept = [late_echo.enqueue()]
+        with suppress(shop.SoldOut), transaction.atomic():
+            late_echo.enqueue()
+            raise shop.SoldOut
+        with transaction.atomic():
+            kept.append(late_echo.enqueue())
+    assert [each.id for each in jobs.list()] == [*map(job_id, kept)]
+
+
+@pytest.mark.parametrize(("outer", "inner"), [("default", "second"), ("second", "default")])
+def test_a_job_waits_for_all_databases(outer, inner, jobs):
+    for failing in (outer, inner, None):
+        with transaction.atomic(outer):
+            with transaction.atomic(inner):
+                late_echo.enqueue()
+                transaction.set_rollback(failing == inner, inner)
+            transaction.set_rollback(failing == outer, outer)
+            assert jobs.count() == 0
+        assert jobs.count() == (failing is None)
+
+
+def test_without_a_commit_to_wait_for_a_job_is_stored_at_once(jobs, monkeypatch):
+    with transaction.atomic("manual"):
+        late_echo.enqueue()
+        assert jobs.count() == 1
+    transaction.rollback("manual")
+    monkeypatch.setattr(type(django.db.connections["default"]), "ensure_connection", None)
+    late_echo.enqueue()
+    assert jobs.count() == 2
+
+
+def test_a_test_case_can_run_the_store(jobs):
+    with transaction.atomic():
+        with TestCase.captureOnCommitCallbacks(execute=True):
+            late_echo.enqueue()
+        transaction.set_rollback(True)
+    assert jobs.count() == 1
+
+
+@pytest.fixture
+def failing_puts(monkeypatch):
+    """Each put takes the time and raises the error of the next pair, on a virtual clock."""
+
+    def put(queue, *arguments, **keywords):
+        if not failures:
+            return real_put(queue, *arguments, **keywords)
+        seconds, error = failures.pop(0)
+        now[0] += seconds
+        raise error
+
+    failures, now, real_put = [], [0.0], Queue.put
+    monkeypatch.setattr(Queue, "put", put)
+    monkeypatch.setattr(commits, "real_seconds", lambda: now[0])
+    return failures
+
+
+def test_a_failed_store_is_logged_and_one_commit_has_one_timeout(jobs, failing_puts, caplog):
+    failing_puts += [(0, DiskFull("full")), (30, OutcomeUnknown("no answer"))]
+    with transaction.atomic():
+        results = [late_echo.enqueue() for _ in range(3)]
+        transaction.on_commit(lambda: shop.calls.append("later callback"))
+    assert (jobs.count(), shop.calls.pop()) == (0, "later callback")
+    assert {(each.name, each.levelname) for each in caplog.records} == {("kvtwist", "ERROR")}
+    fates = "was not", "may not have been", "was not"
+    for result, fate, line in zip(results, fates, caplog.messages, strict=True):
+        assert f"{shop.echo.module_path} with the id {result.id} {fate} stored" in line
+    failing_puts.append((0, DiskFull("full")))
+    with transaction.atomic():  # the next commit tries again, also after a quick refusal
+        results = late_echo.enqueue(), late_echo.enqueue()
+    assert [each.id for each in jobs.list()] == [job_id(results[1])]
+
+
+def test_an_outage_is_in_the_log_of_a_site_in_production():
+    program = f"""
+import django
+from django.conf import settings
+from {SETTINGS} import DATABASES, TASKS
+settings.configure(DATABASES=DATABASES, TASKS=TASKS, KVTWIST={{"timeout_seconds": 1}})
+django.setup()
+from tests.django_tasks import shop
+with django.db.transaction.atomic():
+    print(*(shop.echo.using(backend="committing").enqueue().id for _ in range(5)))
+"""
+    with closing(Processes()) as not_started:
+        variables = {name: value for name, value in os.environ.items() if "KVTWIST" not in name}
+        variables["KVTWIST_PEERS"] = not_started.peers
+        command = sys.executable, "-c", program
+        ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+    assert re.findall(r"with the id (\S+) was not stored", ended.stderr) == ended.stdout.split()
+    assert ended.stderr.count("have used up the timeout\n") == 4
+
+
+@pytest.mark.parametrize("backend", ["retrying", "keeping"])
+@pytest.mark.parametrize(
+    "task", [shop.enqueue_in_a_transaction, shop.async_enqueue_in_a_transaction]
+)
+def test_a_failed_store_fails_the_task_that_has_enqueued(task, backend, failing_puts, jobs):
+    result = task.using(backend=backend).enqueue()
+    failing_puts.append((0, TooLarge("too large")))
+    drain(f"--backend={backend}")
+    if backend == "retrying":
+        assert (*outcome(result), jobs.count()) == ("SUCCESSFUL", 2, [TooLarge], 1)
+    else:
+        assert outcome(result) == ("FAILED", 1, [TooLarge])
+    assert not commits.is_in_task.get()
+
+
+@pytest.mark.parametrize(
+    ("argument_size", "value_size", "keeps_arguments", "pool"),
+    [
+        (5_000_000, 1, True, "thread"),
+        (1, 5_000_000, True, "process"),
+        (9_000_000, 9_000_000, False, "process"),
+    ],
+)
+def test_a_large_result_repeats_no_task(
+    argument_size, value_size, keeps_arguments, pool, start_worker, kvtwist_client
+):
+    result = shop.produce.using(backend="retrying").enqueue(value_size, "x" * argument_size)
+    assert start_worker("--backend=retrying", "--until-empty", f"--pool={pool}").wait() == 0
+    result = task_backends["retrying"].get_result(result.id)
+    assert (*outcome(result), len(result.return_value)) == ("SUCCESSFUL", 1, [], value_size)
+    assert (len(result.args), kvtwist_client.get("runs").value) == (2 * keeps_arguments, b"1")
+    assert [b":result:" in each.key for each in kvtwist_client.scan("r:")] == [True]
+
+
+def test_large_arguments_can_wait_for_the_commit(jobs):
+    with transaction.atomic():
+        late_echo.enqueue("x" * 5_000_000)
+    assert jobs.count() == 1
+
+
+@pytest.mark.parametrize(
+    ("what", "kind"),
+    [
+        ("decimal", TypeError),
+        ("key", TypeError),
+        ("bytes", ValueError),
+        ("circle", RecursionError),
+        (17_000_000, TooLarge),
+    ],
+)
+def test_a_value_that_cannot_be_stored_fails_its_task_once(what, kind, sent, kvtwist_client):
+    result = shop.produce.using(backend="retrying").enqueue(what)
+    drain("--backend=retrying")
+    assert (*outcome(result), kvtwist_client.get("runs").value) == ("FAILED", 1, [kind], b"1")
+    assert sent[2:] == [("finished", "FAILED", kind)]
+
+
+def announced(start_worker, *arguments, python=(sys.executable,)):
+    """Return what the receiver of `tests.django_tasks.apps` has printed in a worker."""
+    worker = start_worker("--backend=watched", "--until-empty", *arguments, python=python)
+    assert worker.ends_within(120) and worker.status == 0, worker.output
+    return sorted(re.findall("^finished: (.*)", worker.output, re.M))
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_a_timeout_of_the_last_attempt_is_announced(pool, start_worker):
+    result = shop.act.using(backend="watched").enqueue("raise", "hang")
+    lines = announced(start_worker, f"--pool={pool}", "--job-timeout=2")
+    assert lines == [f"{result.id} {shop.act.module_path} FAILED SoldOut TimeoutError TimeoutError"]
+
+
+def test_a_crashed_child_is_announced_without_an_import(start_worker, kvtwist_client):
+    result = shop.act.using(backend="watched").enqueue("raise", "crash")
+    path = "tests.django_tasks.deadly.task"
+    deadly = kvtwist_client.queue("w:default").put(encoded(Call(path, [], {})))
+    unstorable = shop.produce.using(backend="watched").enqueue("decimal")
+    assert announced(start_worker, "--pool=process") == [
+        f"{result.id} {shop.act.module_path} FAILED SoldOut JobFailed ChildProcessError",
+        f"default:{deadly} {path} FAILED JobFailed ChildProcessError",
+        f"{unstorable.id} {shop.produce.module_path} FAILED TypeError TypeError",
+    ]
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_a_timeout_in_a_receiver_announces_nothing_more(pool, start_worker):
+    shop.act.using(backend="watched").enqueue("raise", "raise")
+    shop.produce.using(backend="watched").enqueue("decimal")
+    python = "RECEIVER_HANGS=1", sys.executable
+    flags = f"--pool={pool}", "--job-timeout=3", "--concurrency=2"
+    lines = announced(start_worker, *flags, python=python)
+    assert [each.split()[-1] for each in lines] == ["SoldOut", "TypeError"]
+
+
+def test_any_error_of_an_import_leaves_the_job_to_others(jobs, caplog):
+    path = "tests.django_tasks.uninstalled.task"
+    now = datetime.now(UTC).timestamp()
+    *young, old = (jobs.put(encoded(Call(path, [], {}, now - age))) for age in (600, 600, 900))
+    with with_backend(OPTIONS={"unknown_task_seconds": 900}):
+        drain()
+    thread_log.flush()
+    assert {(each.state, each.attempts) for each in map(jobs.show, young)} == {("delayed", 0)}
+    (record,) = (each for each in caplog.records if "other workers" in each.message)
+    assert record.exc_info[0] is RuntimeError
+    assert jobs.show(old).state == "dead" and "uninstalled.py" in jobs.show(old).traceback
+
+
+def test_the_other_django_runs_these_jobs(start_worker):
+    results = shop.echo.enqueue(1), shop.fail.enqueue("builtins.KeyError")
+    invalid = shop.fail.enqueue(f"{framework.__name__}.InvalidTask")
+    assert start_worker("--until-empty", python=[os.environ["OTHER_DJANGO"]]).wait() == 0
+    assert (returned(results[0]), outcome(results[1])) == ([[1], {}], ("FAILED", 1, [KeyError]))
+    assert outcome(invalid) == ("FAILED", 1, [InvalidTask])
+
+
+def test_jitter(jobs):
+    with with_backend(OPTIONS={"attempts_max": 2, "backoff": 1000, "jitter": 0.5}):
+        results = [shop.act.enqueue("raise") for _ in range(10)]
+        drain()
+    pauses = [each.due_at - each.failed_at for each in map(jobs.show, map(job_id, results))]
+    assert 990 < min(pauses) < max(pauses) - 50 < 1460
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_the_log_level_quiets_only_other_libraries(pool, start_worker):
+    for flags in ((), ("--log-level=WARNING",)):
+        shop.log_a_secret.enqueue()
+        worker = start_worker("default", "--until-empty", f"--pool={pool}", *flags)
+        assert worker.wait() == 0
+        assert ("SECRET" in worker.output, "with success" in worker.output) == (not flags, True)
+
+
+def test_a_subclass_keeps_its_own_log_level():
+    class Command(kvworker.Command):
+        def add_arguments(self, parser):
+            super().add_arguments(parser)
+            parser.add_argument("--log-level", type=int)
+
+    options = vars(Command().create_parser("manage.py", "kvworker").parse_args(["--log-level=5"]))
+    assert (options["log_level"], "root_log_level" in options) == (5, False)

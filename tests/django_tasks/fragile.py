@@ -3,9 +3,8 @@
 import os
 import signal
 
-from django.tasks import task
-
 from kvtwist.django.clients import shared_client
+from tests.django_tasks.framework import task
 
 if shared_client().add("imported", ""):
     os.kill(os.getpid(), signal.SIGKILL)

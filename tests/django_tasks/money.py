@@ -2,8 +2,9 @@
 
 import decimal
 
-from django.tasks import task
 from django.utils import translation
+
+from tests.django_tasks.framework import task
 
 decimal.getcontext().rounding = decimal.ROUND_HALF_UP
 translation.activate("de")

@@ -1,6 +1,7 @@
 """The tasks of `contract`."""
 
 import asyncio
+import logging
 import os
 import signal
 import socket
@@ -8,14 +9,15 @@ import sys
 import threading
 from contextlib import contextmanager
 from contextvars import ContextVar
+from decimal import Decimal
 
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import connections
-from django.tasks import task
+from django.db import connections, transaction
 from django.utils.module_loading import import_string
 from opentelemetry import trace
 
 from kvtwist.django.clients import shared_client
+from tests.django_tasks.framework import task
 
 calls = []
 kept = {}
@@ -69,8 +71,8 @@ def act(context, *steps):
         case "hang":
             print("the task hangs in", os.getpid(), flush=True)
             threading.Event().wait()
-        case "return a set":
-            return {1}
+        case "raise another":
+            raise TypeError
     return context.task_result.id
 
 
@@ -148,3 +150,28 @@ def trace_id():
 @task
 async def async_trace_id():
     return trace_id.func()
+
+
+@task
+def produce(what, *_):
+    """Counts its runs, and returns so many characters, or a value that JSON lacks."""
+    shared_client().increment("runs")
+    (circle := []).append(circle)
+    values = {"decimal": Decimal(1), "circle": circle, "bytes": b"\xff", "key": {(1, 2): 3}}
+    return values[what] if what in values else "x" * what
+
+
+@task
+def enqueue_in_a_transaction():
+    with transaction.atomic():
+        echo.using(backend="committing").enqueue()
+
+
+@task
+async def async_enqueue_in_a_transaction():
+    await sync_to_async(enqueue_in_a_transaction.func)()
+
+
+@task
+def log_a_secret():
+    logging.getLogger("httpx").info("POST https://example.org/SECRET")

@@ -30,6 +30,8 @@ class Options(NamedTuple):
     schedules: Mapping[str, Any] = {}
     keep_event_loops: bool = False
     unknown_task_seconds: float = 0
+    on_commit: bool = False
+    jitter: float = 0
 
 
 class ScheduledTask(NamedTuple):
@@ -51,6 +53,7 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
         options = Options(**_checked_keys(params.get("OPTIONS", {}), Options._fields))
         _check_type("prefix", options.prefix, str, "a string")
         _check_type("keep_event_loops", options.keep_event_loops, bool, "True or False")
+        _check_type("on_commit", options.on_commit, bool, "True or False")
         _check_type("schedules", options.schedules, Mapping, "a dictionary")
         seconds = checked_seconds("unknown_task_seconds", options.unknown_task_seconds)
         if not 0 <= seconds < inf:
@@ -60,6 +63,7 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
             options.attempts_max,
             options.backoff,
             options.strict_attempts,
+            options.jitter,
         )
         if not checked_delay(options.result_ttl_seconds, "result_ttl_seconds"):
             raise ValueError(f"result_ttl_seconds is more than 0, not {options.result_ttl_seconds}")

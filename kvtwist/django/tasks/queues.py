@@ -9,9 +9,11 @@ from __future__ import annotations
 import os
 import socket
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
@@ -20,14 +22,21 @@ from django.conf import settings
 from kvtwist.api.operations import Delete, Put
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
-from kvtwist.django.tasks.framework import find_task, find_task_for, normalize_json, tasks
+from kvtwist.django.tasks import commits
+from kvtwist.django.tasks.framework import (
+    find_task,
+    find_task_for,
+    local_error_path,
+    normalize_json,
+    tasks,
+)
 from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
-from kvtwist.errors import DiskFull, KvtwistError, LockLost, OutcomeUnknown
+from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
 from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.model.failures import traceback_text
+from kvtwist.recipes.queues.model.failures import error_text, traceback_text
 from kvtwist.recipes.queues.model.layout import stored
 from kvtwist.recipes.queues.scheduling.times import time_of_job
 from kvtwist.recipes.queues.working.variables import ThreadVariables
@@ -70,13 +79,29 @@ class TaskQueue:
             attempts_max=options.attempts_max,
             backoff=options.backoff,
             strict_attempts=options.strict_attempts,
+            jitter=options.jitter,
         )
 
     def add(self, call: Call, due_at: datetime | None) -> Any:
-        """Store a job, and return its ``TaskResult``. Nothing can fail once the job is stored."""
-        result = self.task_result("", call, History(), "READY")
-        result = replace(result, id=result.id + self.jobs.put(encoded(call), due_at=due_at))
-        self._send(tasks.signals.task_enqueued, result)
+        """Store a job, now or after the SQL commit, and return its ``TaskResult``.
+
+        Nothing can fail once the job is stored.
+        """
+
+        def store_late(timeout_seconds: float) -> None:
+            jobs = self._kv.with_timeout(timeout_seconds).queue(self._options.prefix + self._name)
+            jobs.put(value, id=job_id, due_at=due_at)
+            self._send(tasks.signals.task_enqueued, result)
+
+        result, value = self.task_result("", call, History(), "READY"), encoded(call)
+        databases = commits.open_databases() if self._options.on_commit else []
+        job_id = commits.new_job_id() if databases else self.jobs.put(value, due_at=due_at)
+        result = replace(result, id=result.id + job_id)
+        if databases:
+            what = f"the task {call.task} with the id {result.id}"
+            commits.store_after_commits(databases, store_late, self._kv._timeout_seconds, what)
+        else:
+            self._send(tasks.signals.task_enqueued, result)
         return result
 
     def read(self, job_id: str) -> Any:
@@ -122,14 +147,36 @@ class TaskQueue:
             self._imported.add(call.task.rpartition(".")[0])
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
-            value = normalize_json(self._call(result.task, *context, *result.args, **result.kwargs))
-            self._succeed(job, call, history, value)
+            value = self._call(result.task, *context, *result.args, **result.kwargs)
+            refusal = self._succeed(job, call, history, value)
         except BaseException as error:
-            if self._fail(job, history, error) and result is not None:
-                history.finished_at = time.time()
-                failed = self.task_result(job.id, call, history, "FAILED")
-                self._send(tasks.signals.task_finished, failed)  # receivers read sys.exc_info()
+            is_last = self._record(job, history, error) and job._attempt.is_last_failure(error)
+            if is_last and result is not None:
+                self._send_failure(job.id, call, history, error)
             raise
+        if refusal is not None:  # another attempt would only repeat the task's work
+            self._record(job, history, refusal)
+            job.fail(refusal)
+            self._send_failure(job.id, call, history, refusal)
+            raise refusal
+
+    def announce(self, job_id: str, value: bytes, error: Exception) -> None:
+        """Send ``task_finished`` for a last attempt that has timed out, or whose process crashed.
+
+        This imports no task: in a process pool, the import may be what has killed the child.
+        """
+        try:
+            call = read_call(value)
+        except ValueError:
+            return  # the job is no task
+        history = History()
+        with suppress(KvtwistError):
+            history = self._history(job_id)
+        if not history.runs or history.runs[-1].error_class:  # the attempt has stored nothing
+            history.add(Run("", None))
+        is_timeout = isinstance(error, TimeoutError)
+        history.runs[-1].fail(TimeoutError if is_timeout else JobFailed, error_text(error))
+        self._send_failure(job_id, call, history, error, may_import=False)
 
     def first_history(self, job_id: str, pid: int) -> Put:
         """Return the history of a first attempt, for its claim. That saves a read and a commit."""
@@ -137,12 +184,14 @@ class TaskQueue:
         history.add(_new_run(pid))
         return Put(self._key(job_id), encoded(history), HISTORY_TTL_SECONDS)
 
-    def task_result(self, job_id: str, call: Call, history: History, status: str) -> Any:
+    def task_result(
+        self, job_id: str, call: Call, history: History, status: str, may_import: bool = True
+    ) -> Any:
         scheduled = time_of_job(job_id)
         due_seconds = scheduled.timestamp() if scheduled else call.run_after
         alias, runs = self._backend.alias, history.runs
         result = tasks.TaskResult(
-            task=find_task_for(call.task, alias, self._name, _time(due_seconds)),
+            task=find_task_for(call.task, alias, self._name, _time(due_seconds), may_import),
             id=f"{quote(self._name, safe='')}:{job_id}",
             backend=alias,
             status=tasks.TaskResultStatus(status),
@@ -155,7 +204,9 @@ class TaskQueue:
             # Django counts the attempts by this list.
             worker_ids=[""] * history.forgotten + [run.worker for run in runs],
             errors=[
-                tasks.base.TaskError(exception_class_path=run.error_class, traceback=run.traceback)
+                tasks.base.TaskError(
+                    exception_class_path=local_error_path(run.error_class), traceback=run.traceback
+                )
                 for run in runs
                 if run.error_class
             ],
@@ -165,9 +216,13 @@ class TaskQueue:
 
     def _call(self, task: Any, /, *args: Any, **kwargs: Any) -> object:
         """On threads, a program may rely on a client that reconnects once its loop is closed."""
-        if self._options.keep_event_loops or command_line.CHILD:
-            return call_task(task, *args, **kwargs)
-        return task.call(*args, **kwargs)
+        token = commits.is_in_task.set(True)
+        try:
+            if self._options.keep_event_loops or command_line.CHILD:
+                return call_task(task, *args, **kwargs)
+            return task.call(*args, **kwargs)
+        finally:
+            commits.is_in_task.reset(token)
 
     def _begin(self, job: Job) -> History:
         if (first := job._attempt.first_put) is not None and isinstance(first.value, bytes):
@@ -185,18 +240,37 @@ class TaskQueue:
                 raise
         return history
 
-    def _succeed(self, job: Job, call: Call, history: History, value: object) -> None:
-        history = replace(history, return_value=value, finished_at=time.time())
-        job.done(
-            Delete(self._key(job.id)),
-            result=encoded(call, history),
-            result_ttl_seconds=self._options.result_ttl_seconds,
-        )
+    def _succeed(self, job: Job, call: Call, history: History, value: object) -> Exception | None:
+        """Remove *job*, and store its result. Return the error if *value* can never be stored."""
+        try:
+            history = replace(history, return_value=normalize_json(value), finished_at=time.time())
+            whole = encoded(call, history)
+        except Exception as error:  # a type that JSON lacks, or a structure that contains itself
+            return error
+        try:
+            self._remove(job, whole, lambda: encoded(replace(call, args=[], kwargs={}), history))
+        except TooLarge as error:
+            return error
         result = self.task_result(job.id, call, history, "SUCCESSFUL")
         self._send(tasks.signals.task_finished, result)
+        return None
 
-    def _fail(self, job: Job, history: History, error: BaseException) -> bool:
-        """Record *error*, and return whether it makes the job a dead letter."""
+    def _remove(self, job: Job, result: bytes, without_arguments: Callable[[], bytes]) -> None:
+        """Remove *job* with the first form of its result that fits, or raise `TooLarge`."""
+        done = partial(job.done, result_ttl_seconds=self._options.result_ttl_seconds)
+        with suppress(TooLarge):
+            done(Delete(self._key(job.id)), result=result)
+            return
+        # Without that operation, the commit is no transaction, whose limit is lower.
+        try:
+            done(result=result)
+        except TooLarge:
+            done(result=without_arguments())
+        with suppress(KvtwistError):  # readers ignore the history of a finished job, and it expires
+            self._kv.delete(self._key(job.id))
+
+    def _record(self, job: Job, history: History, error: BaseException) -> bool:
+        """Record *error* in the history. Return whether the job may still be this attempt's."""
         history.runs[-1].fail(type(error), traceback_text(error))
         try:
             self._store(job, history)
@@ -204,7 +278,24 @@ class TaskQueue:
             return False
         except KvtwistError:
             pass  # the worker must get the task's own error, whose text it stores
-        return job._attempt.is_last_failure(error)
+        return True
+
+    def _send_failure(
+        self,
+        job_id: str,
+        call: Call,
+        history: History,
+        error: BaseException,
+        may_import: bool = True,
+    ) -> None:
+        history.finished_at = time.time()
+        failed = self.task_result(job_id, call, history, "FAILED", may_import)
+        traceback = error.__traceback__
+        try:
+            raise error
+        except BaseException:  # receivers read sys.exc_info()
+            error.__traceback__ = traceback
+            self._send(tasks.signals.task_finished, failed)
 
     def _send(self, signal: Any, result: Any) -> None:
         """Django logs the error of a receiver, which does not change the task's outcome."""

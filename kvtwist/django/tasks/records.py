@@ -9,6 +9,7 @@ import json
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final, TypeVar
 
+from kvtwist.django.tasks.framework import stored_error_path
 from kvtwist.errors import JobFailed, LockLost
 from kvtwist.recipes.queues.inspection import JobInfo
 from kvtwist.recipes.queues.model.notes import LOST
@@ -45,7 +46,7 @@ class Run:
     traceback: str = ""
 
     def fail(self, kind: type[BaseException], traceback: str) -> None:
-        self.error_class, self.traceback = f"{kind.__module__}.{kind.__qualname__}", traceback
+        self.error_class, self.traceback = stored_error_path(kind), traceback
 
 
 @dataclass

@@ -27,11 +27,14 @@ class UnknownTasks:
     def release(self, job: Job, call: Call) -> bool:
         """Release *job* if it is young and its task is unknown. Return whether it was."""
         age_seconds = _age_seconds(job, call)
-        if age_seconds >= self._limit_seconds or not (cause := _why_unknown(call.task)):
+        if age_seconds >= self._limit_seconds or (error := _import_error(call.task)) is None:
             return False
         if self._logged.setdefault(call.task, mark := object()) is mark:
             news = f"leaving jobs to other workers until they are {self._limit_seconds:g} s old"
-            write_record(f"{news}: {cause}", None)
+            if isinstance(error, tasks.exceptions.InvalidTask):
+                write_record(f"{news}: {error}", None)
+            else:
+                write_record(f"{news}: cannot import the task {call.task!r}", error)
         # The pause grows, so that many such jobs leave the worker time for the others.
         seconds = min(age_seconds / 2, PAUSE_SECONDS_MAX, self._limit_seconds - age_seconds)
         job.release(max(seconds, PAUSE_SECONDS_MIN))
@@ -61,11 +64,9 @@ def _age_seconds(job: Job, call: Call) -> float:
     return max(0.0, time.time() - max(times, default=0))
 
 
-def _why_unknown(path: str) -> str:
+def _import_error(path: str) -> Exception | None:
     try:
         find_task(path)
-    except tasks.exceptions.InvalidTask as error:
-        return str(error)
-    except Exception:  # the module exists, and the attempt records its error
-        pass
-    return ""
+    except Exception as error:  # also of a new app that this worker's INSTALLED_APPS lacks
+        return error
+    return None

@@ -7,7 +7,6 @@ from contextlib import suppress
 from pkgutil import resolve_name
 from typing import Any
 
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
@@ -30,7 +29,7 @@ from kvtwist.workers.plan import (
     checked_consumer,
     checked_schedules,
 )
-from kvtwist.workers.process import configure_logging, limit_exit, serve, warn_of_commas
+from kvtwist.workers.process import LOG_LEVELS, configure_logging, limit_exit, serve, warn_of_commas
 
 
 class Command(BaseCommand):  # type: ignore[misc]
@@ -43,6 +42,14 @@ class Command(BaseCommand):  # type: ignore[misc]
         parser: ArgumentParser = super().create_parser(*args, **kwargs)
         _abbreviate(parser, "--job-", dest="job_timeout", action=JobTimeout)
         _abbreviate(parser, "--no-", dest="no_color", action="store_true")
+        with suppress(ArgumentError):  # a subclass has its own option of that name
+            parser.add_argument(
+                "--log-level",
+                dest="root_log_level",
+                type=str.lower,
+                choices=LOG_LEVELS,
+                help="The level of the root logger. kvtwist's own logger keeps info.",
+            )
         return parser
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -134,8 +141,9 @@ class Command(BaseCommand):  # type: ignore[misc]
             consumers, schedules = _plan(options, pool)
         except (TypeError, ValueError) as error:
             raise CommandError(str(error)) from error
-        if options["verbosity"] and self._is_from_argv:
-            configure_logging()
+        level = options.get("root_log_level")
+        if level or (options["verbosity"] and self._is_from_argv):
+            configure_logging(level)
         warn_of_commas(options["queues"] or ())
         self._has_served = True
         serve(consumers, schedules)
@@ -162,7 +170,7 @@ def _scope(target: str | None) -> object:
 
 def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], list[QueueSchedule]]:
     alias = options["backend"]
-    backend = tasks.task_backends[alias] if alias in settings.TASKS else None
+    backend = tasks.task_backends[alias] if alias in tasks.task_backends.settings else None
     if not isinstance(backend, KvtwistBackend):
         raise ValueError(f"TASKS[{alias!r}] needs the BACKEND kvtwist.django.tasks.KvtwistBackend")
     if not (names := options["queues"] or sorted(backend.queues)):
@@ -186,6 +194,7 @@ def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], l
             job_scope=scope,
             # A scope may end a job before its task begins, which the history must not count.
             first_write=queue.first_history if scope is None else None,
+            announce=queue.announce,
             grace_seconds=options["grace"],
             until_empty=options["until_empty"],
         )._replace(load=queue.load)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import count
 from math import inf
 from typing import Any, Final
 
@@ -80,7 +79,7 @@ class Attempt:
         self.is_worker_stopping: Callable[[], bool] = lambda: False
         self._on_lost: Callable[[], None] = unheard
         self._write_error: KvtwistError | None = None
-        self._announcers = count()
+        self._announcers: list[str] = []
 
     def fire(self, event: Event) -> Action:
         """Make one step. An action that writes is left to the caller."""
@@ -222,11 +221,12 @@ class Attempt:
         """
         event = Event.FAILURE if is_exit(error) else self.event_of(error)
         move = self.foreseen_move(Event.STOP if self.is_worker_stopping() else event)
-        return move is not None and move.is_dead and self.is_first_to_announce()
+        return move is not None and move.is_dead and self.may_announce("handler")
 
-    def is_first_to_announce(self) -> bool:
-        """Whether the caller may announce the dead letter. Only one may, on whichever thread."""
-        return next(self._announcers) == 0
+    def may_announce(self, party: str) -> bool:
+        """Whether *party* may announce the dead letter. The first to ask may, on any thread."""
+        self._announcers.append(party)
+        return self._announcers[0] == party
 
     async def set_alone(self, is_alone: bool) -> None:
         """Store whether the job runs alone. Under strict counting, its note always says so."""

@@ -39,6 +39,8 @@ from kvtwist.recipes.queues.working.taking import next_job, next_job_after
 CONCURRENCY_MAX: Final = 10_000
 GRACE_SECONDS: Final = 8.0
 """Docker kills a container 10 s after SIGTERM."""
+ANNOUNCE_SECONDS: Final = 10.0
+"""A slot waits so long for `Options.announce`, so that a worker does not exit before it."""
 
 _Result = TypeVar("_Result")
 
@@ -58,6 +60,9 @@ class Options:
     raises_errors: bool = False
     first_write: Callable[[str, int], Put] | None = None
     """Like `Source.first_write`, but also gets the id of the process that will run the job."""
+    announce: Callable[[str, bytes, Exception], Deferred[None]] | None = None
+    """Gets the id, value and error of a job whose handler could not see it become a dead letter,
+    because the last attempt timed out or its process crashed. It is called at most once."""
 
 
 def checked_options(
@@ -301,10 +306,21 @@ class Worker:
             if ending.event in (Event.STOP, Event.LOSS):
                 await self._interrupted(attempt, ending)
             else:
-                await self._until(Phase.INTERRUPTING, attempt.end(*ending))
+                await self._fail(attempt, ending)
         finally:
             del self.activity.running[attempt]
         return None
+
+    async def _fail(self, attempt: Attempt, ending: Ending) -> None:
+        was_dead, announce, error = attempt.is_dead, self._options.announce, ending.cause
+        await self._until(Phase.INTERRUPTING, attempt.end(*ending))
+        if announce is None or not isinstance(error, TimeoutError | ChildProcessError):
+            return
+        if attempt.is_dead and not was_dead and attempt.may_announce("worker"):
+            announcing = announce(attempt.id, attempt.value, error)
+            await self._until(
+                Phase.INTERRUPTING, wait_at_most(self._kv, ANNOUNCE_SECONDS, announcing)
+            )
 
     async def _run(self, attempt: Attempt, slot: Slot) -> tuple[Ending, bool]:
         """Return how the attempt ends, and whether its handler's thread runs on."""
