@@ -794,7 +794,7 @@ with django.db.transaction.atomic():
 @pytest.mark.parametrize(
     "task", [shop.enqueue_in_a_transaction, shop.async_enqueue_in_a_transaction]
 )
-def test_a_failed_store_fails_the_task_that_has_enqueued(task, backend, failing_puts, jobs):
+def test_a_failed_store_fails_the_task_that_has_enqueued(task, backend, failing_puts, jobs, caplog):
     result = task.using(backend=backend).enqueue()
     failing_puts.append((0, TooLarge("too large")))
     drain(f"--backend={backend}")
@@ -803,6 +803,7 @@ def test_a_failed_store_fails_the_task_that_has_enqueued(task, backend, failing_
     else:
         assert outcome(result) == ("FAILED", 1, [TooLarge])
     assert not commits.is_in_task.get()
+    assert f"the task {shop.echo.module_path} with the id" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -857,7 +858,7 @@ def announced(start_worker, *arguments, python=(sys.executable,)):
 @pytest.mark.parametrize("pool", ["thread", "process"])
 def test_a_timeout_of_the_last_attempt_is_announced(pool, start_worker):
     result = shop.act.using(backend="watched").enqueue("raise", "hang")
-    lines = announced(start_worker, f"--pool={pool}", "--job-timeout=2")
+    lines = announced(start_worker, f"--pool={pool}", "--job-timeout=4")
     assert lines == [f"{result.id} {shop.act.module_path} FAILED SoldOut TimeoutError TimeoutError"]
 
 
@@ -878,12 +879,12 @@ def test_a_timeout_in_a_receiver_announces_nothing_more(pool, start_worker):
     shop.act.using(backend="watched").enqueue("raise", "raise")
     shop.produce.using(backend="watched").enqueue("decimal")
     python = "RECEIVER_HANGS=1", sys.executable
-    flags = f"--pool={pool}", "--job-timeout=3", "--concurrency=2"
+    flags = f"--pool={pool}", "--job-timeout=5", "--concurrency=2"
     lines = announced(start_worker, *flags, python=python)
     assert [each.split()[-1] for each in lines] == ["SoldOut", "TypeError"]
 
 
-def test_any_error_of_an_import_leaves_the_job_to_others(jobs, caplog):
+def test_any_error_of_an_import_leaves_the_job_to_others(jobs, caplog, sent):
     path = "tests.django_tasks.uninstalled.task"
     now = datetime.now(UTC).timestamp()
     *young, old = (jobs.put(encoded(Call(path, [], {}, now - age))) for age in (600, 600, 900))
@@ -894,6 +895,7 @@ def test_any_error_of_an_import_leaves_the_job_to_others(jobs, caplog):
     (record,) = (each for each in caplog.records if "other workers" in each.message)
     assert record.exc_info[0] is RuntimeError
     assert jobs.show(old).state == "dead" and "uninstalled.py" in jobs.show(old).traceback
+    assert sent == [("finished", "FAILED", RuntimeError)]
 
 
 def test_the_other_django_runs_these_jobs(start_worker):

@@ -5,8 +5,6 @@ The two writes are not atomic. So a store that fails must be seen, although the 
 
 from __future__ import annotations
 
-import secrets
-import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -50,11 +48,6 @@ def open_databases() -> list[Any]:
     return [each for each in used if each.in_atomic_block and each.commit_on_exit]
 
 
-def new_job_id() -> str:
-    """Return an id of the form that a queue generates."""
-    return f"{time.time_ns() // 1000:014x}{secrets.token_hex(8)}"
-
-
 def store_after_commits(
     databases: list[Any], store: Callable[[float], None], timeout_seconds: float, what: str
 ) -> None:
@@ -87,9 +80,9 @@ def _store(
             raise Unavailable("earlier tasks of this commit have used up the timeout")
         store(left_seconds)
     except Exception as error:
-        if is_in_task.get():
-            raise
         commit.lost_seconds += real_seconds() - began
         fate = "may not have been" if isinstance(error, OutcomeUnknown) else "was not"
         # Django's own logger would print nothing in production.
         write_record(f"{what} {fate} stored, although its SQL transaction has committed", error)
+        if is_in_task.get():
+            raise

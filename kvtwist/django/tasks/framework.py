@@ -133,7 +133,7 @@ def find_task_for(
     """
     changes = {"backend": backend, "queue_name": queue_name, "run_after": run_after, "priority": 0}
     module, _, name = path.rpartition(".")
-    task = find_task(path) if may_import else vars(sys.modules.get(module, object)).get(name)
+    task = find_task(path) if may_import else vars(sys.modules.get(module) or object).get(name)
     if isinstance(task, Task):
         return task.using(**changes)
 

@@ -36,6 +36,7 @@ from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call,
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
 from kvtwist.recipes.arguments import helper_prefix
+from kvtwist.recipes.queues.enqueue import generated_id
 from kvtwist.recipes.queues.model.failures import error_text, traceback_text
 from kvtwist.recipes.queues.model.layout import stored
 from kvtwist.recipes.queues.scheduling.times import time_of_job
@@ -94,13 +95,13 @@ class TaskQueue:
             self._send(tasks.signals.task_enqueued, result)
 
         result, value = self.task_result("", call, History(), "READY"), encoded(call)
-        databases = commits.open_databases() if self._options.on_commit else []
-        job_id = commits.new_job_id() if databases else self.jobs.put(value, due_at=due_at)
-        result = replace(result, id=result.id + job_id)
-        if databases:
+        if self._options.on_commit and (databases := commits.open_databases()):
+            job_id = generated_id(time.time_ns() // 1000).decode()
+            result = replace(result, id=result.id + job_id)
             what = f"the task {call.task} with the id {result.id}"
             commits.store_after_commits(databases, store_late, self._kv._timeout_seconds, what)
         else:
+            result = replace(result, id=result.id + self.jobs.put(value, due_at=due_at))
             self._send(tasks.signals.task_enqueued, result)
         return result
 
@@ -148,17 +149,17 @@ class TaskQueue:
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
             value = self._call(result.task, *context, *result.args, **result.kwargs)
-            refusal = self._succeed(job, call, history, value)
+            result_error = self._succeed(job, call, history, value)
         except BaseException as error:
-            is_last = self._record(job, history, error) and job._attempt.is_last_failure(error)
-            if is_last and result is not None:
-                self._send_failure(job.id, call, history, error)
+            if self._record(job, history, error) and job._attempt.is_last_failure(error):
+                self._send_failure(job.id, call, history, error, may_import=result is not None)
             raise
-        if refusal is not None:  # another attempt would only repeat the task's work
-            self._record(job, history, refusal)
-            job.fail(refusal)
-            self._send_failure(job.id, call, history, refusal)
-            raise refusal
+        if result_error is not None:  # another attempt would only repeat the task's work
+            self._record(job, history, result_error)
+            job.fail(result_error)
+            if job._attempt.may_announce("handler"):  # it may have timed out meanwhile
+                self._send_failure(job.id, call, history, result_error)
+            raise result_error
 
     def announce(self, job_id: str, value: bytes, error: Exception) -> None:
         """Send ``task_finished`` for a last attempt that has timed out, or whose process crashed.
@@ -261,7 +262,7 @@ class TaskQueue:
         with suppress(TooLarge):
             done(Delete(self._key(job.id)), result=result)
             return
-        # Without that operation, the commit is no transaction, whose limit is lower.
+        # A transaction has a lower size limit, so delete the history separately.
         try:
             done(result=result)
         except TooLarge:

@@ -93,6 +93,11 @@ class _NewJob:
         return _whole(self.source.layout.hints(self.place, self.delay_seconds))
 
 
+def generated_id(stamp_us: int) -> bytes:
+    """Return a new id for a job, which begins with this Unix time."""
+    return b"%014x%016x" % (stamp_us, randbits(64))
+
+
 def _send_spans(tracer: JobTracer, jobs: Sequence[_NewJob]) -> list[JobSpan]:
     """Begin one span for the jobs of each queue."""
     by_queue: dict[Layout, list[_NewJob]] = {}
@@ -201,7 +206,7 @@ class Commit:
         seconds, due_at = wanted.delay_seconds, wanted._due_seconds
         await source.read_clock(seconds > 0 or due_at is not None)
         stamp_us = source.known.clock.stamp_us(root)
-        stored_id = wanted._stored_id or b"%014x%016x" % (stamp_us, randbits(64))
+        stored_id = wanted._stored_id or generated_id(stamp_us)
         if due_at is not None:
             place, seconds = _place_at(source, stored_id, due_at)
         elif seconds or wanted._stored_id:

@@ -63,6 +63,7 @@ _CALLS: Final[dict[str, Callable[..., object]]] = {
     "progress": Attempt.progress,
     "end": Attempt.end,
     "is_last_failure": Attempt.is_last_failure,
+    "may_announce": Attempt.may_announce,
     "is_foreign": lambda attempt, error: attempt.source.kv.links.is_foreign(error),
     "overtaken": lambda attempt, error: attempt.claim.overtaken(error),
     "when_lost": lambda attempt: attempt.claim.when_lost(),

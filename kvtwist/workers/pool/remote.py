@@ -164,6 +164,9 @@ class RemoteAttempt:
     def is_last_failure(self, error: BaseException) -> bool:
         return bool(self._ask("is_last_failure", self.described(error)))
 
+    def may_announce(self, party: str) -> bool:
+        return bool(self._ask("may_announce", party))
+
     def described(self, error: BaseException) -> failures.ChildError:
         error = failures.as_failure(error)
         event = failures.event_of(error, partial(self._ask, "is_foreign"))

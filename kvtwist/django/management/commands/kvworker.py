@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from argparse import SUPPRESS, ArgumentError, ArgumentParser
 from contextlib import suppress
 from pkgutil import resolve_name
@@ -142,8 +143,10 @@ class Command(BaseCommand):  # type: ignore[misc]
         except (TypeError, ValueError) as error:
             raise CommandError(str(error)) from error
         level = options.get("root_log_level")
-        if level or (options["verbosity"] and self._is_from_argv):
+        if options["verbosity"] and self._is_from_argv:
             configure_logging(level)
+        elif level:
+            logging.getLogger().setLevel(level.upper())
         warn_of_commas(options["queues"] or ())
         self._has_served = True
         serve(consumers, schedules)

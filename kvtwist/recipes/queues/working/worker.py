@@ -312,11 +312,11 @@ class Worker:
         return None
 
     async def _fail(self, attempt: Attempt, ending: Ending) -> None:
-        was_dead, announce, error = attempt.is_dead, self._options.announce, ending.cause
+        announce, error = self._options.announce, ending.cause
         await self._until(Phase.INTERRUPTING, attempt.end(*ending))
         if announce is None or not isinstance(error, TimeoutError | ChildProcessError):
             return
-        if attempt.is_dead and not was_dead and attempt.may_announce("worker"):
+        if attempt.is_dead and attempt.may_announce("worker"):
             announcing = announce(attempt.id, attempt.value, error)
             await self._until(
                 Phase.INTERRUPTING, wait_at_most(self._kv, ANNOUNCE_SECONDS, announcing)
