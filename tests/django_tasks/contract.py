@@ -846,6 +846,7 @@ def test_a_value_that_cannot_be_stored_fails_its_task_once(what, kind, sent, kvt
     drain("--backend=retrying")
     assert (*outcome(result), kvtwist_client.get("runs").value) == ("FAILED", 1, [kind], b"1")
     assert sent[2:] == [("finished", "FAILED", kind)]
+    assert "has run, but its return value cannot be stored" in result.errors[0].traceback
 
 
 def announced(start_worker, *arguments, python=(sys.executable,)):

@@ -136,7 +136,9 @@ async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all:
     metavar="N",
     help=f"Print N jobs at most.  [default: {LIMIT}]",
 )
-@click.option("--reverse", is_flag=True, help="Reverse the order, so the newest come first.")
+@click.option(
+    "--reverse", is_flag=True, help="Reverse the order, so the jobs that were due last come first."
+)
 @_prefix_option
 @json_too
 async def show(
@@ -160,7 +162,7 @@ async def show(
     if job_id is not None and (state or limit):
         raise ConfigurationError("--state and --limit choose among jobs: leave out them or ID")
     if job_id is not None and reverse:
-        raise ConfigurationError("--reverse orders a list of jobs: leave out it or ID")
+        raise ConfigurationError("--reverse orders a list of jobs: leave out --reverse or ID")
     if (named := await _existing(client, printer, name, prefix)) is None:
         return EXIT_NOT_FOUND
     if job_id is not None:

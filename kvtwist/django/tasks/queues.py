@@ -6,6 +6,7 @@ that holds the job can write that key. The commit that removes the job moves it 
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import time
@@ -35,6 +36,7 @@ from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
+from kvtwist.kv.log import write_record
 from kvtwist.recipes.arguments import helper_prefix
 from kvtwist.recipes.queues.enqueue import generated_id
 from kvtwist.recipes.queues.model.failures import error_text, traceback_text
@@ -155,11 +157,13 @@ class TaskQueue:
                 self._send_failure(job.id, call, history, error, may_import=result is not None)
             raise
         if result_error is not None:  # another attempt would only repeat the task's work
+            news = f"the task {call.task} has run, but its return value cannot be stored"
+            result_error.add_note(f"{news}, so it is not retried")
+            write_record(f"{news}: {result_error}", None, logging.ERROR)
             self._record(job, history, result_error)
             job.fail(result_error)
             if job._attempt.may_announce("handler"):  # it may have timed out meanwhile
                 self._send_failure(job.id, call, history, result_error)
-            raise result_error
 
     def announce(self, job_id: str, value: bytes, error: Exception) -> None:
         """Send ``task_finished`` for a last attempt that has timed out, or whose process crashed.
