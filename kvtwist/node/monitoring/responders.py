@@ -9,6 +9,7 @@ from twisted.protocols import amp
 
 from kvtwist import __version__
 from kvtwist.core.events import FOR_ADMINS
+from kvtwist.core.eviction import EvictionFigures
 from kvtwist.core.rights import Kind
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
@@ -38,6 +39,7 @@ class Reports(NamedTuple):
     :ivar is_switch_stuck: whether a switch of the layout does not end.
     :ivar why_behind: why the node has not caught up; or empty.
     :ivar copying: the members that it knows to lack a snapshot, by group.
+    :ivar eviction: ``None`` if the node never evicts.
     """
 
     status: Callable[[], Arguments]
@@ -50,6 +52,7 @@ class Reports(NamedTuple):
     is_switch_stuck: Callable[[], bool] = bool
     why_behind: Callable[[], str] = str
     copying: Callable[[], dict[int, set[str]]] = dict
+    eviction: Callable[[], EvictionFigures | None] = lambda: None
 
 
 class StatusResponders:
@@ -143,7 +146,18 @@ class StatusResponders:
             "is_disk_overloaded": self._events.is_disk_overloaded or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._tallies.status(),
+            **self._eviction_fields(),
             **self._reports.status(),
+        }
+
+    def _eviction_fields(self) -> Arguments:
+        if (figures := self._reports.eviction()) is None:
+            return {}
+        return {
+            "evictable_bytes_max": figures.bytes_max,
+            "evictable_bytes": figures.size_bytes,
+            "evicted_keys": figures.evicted_keys,
+            "evicted_oversized_keys": figures.oversized_keys,
         }
 
     def _describe(self, _: Connection, arguments: Arguments) -> Arguments:

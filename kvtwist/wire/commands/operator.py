@@ -110,6 +110,13 @@ class Status(amp.Command):
     ``is_overloaded`` is true if overload has made it refuse a request in the last 10 s. The cause
     was a lack of CPU time, unless ``is_disk_overloaded`` says that its reads could not keep up.
 
+    A node that can evict keys adds these fields. A gateway and a node of 0.10.0 cannot.
+
+    * ``evictable_bytes_max``: the bound for the cluster's evictable keys, as this node applies it.
+    * ``evictable_bytes``: their size in the partitions that it leads and has scanned.
+    * ``evicted_keys``: how many it has evicted since it started.
+    * ``evicted_oversized_keys``: those of them that were larger than their partition's share.
+
     A node with a disk adds:
 
     * ``held`` and ``leads``: how many partitions it holds a replica of, and how many it leads.
@@ -186,6 +193,10 @@ class Status(amp.Command):
         (b"flapping", amp.ListOf(amp.Unicode(), optional=True)),
         (b"open_read_ms", Natural(optional=True)),
         (b"slow_links", amp.AmpList(_SLOW_LINK, optional=True)),
+        (b"evictable_bytes_max", Natural(optional=True)),
+        (b"evictable_bytes", Natural(optional=True)),
+        (b"evicted_keys", Natural(optional=True)),
+        (b"evicted_oversized_keys", Natural(optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 
