@@ -14,7 +14,7 @@ Rule 4: an inventory lists only as many of the oldest keys as its memory allows.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
 EVICTABLE_PREFIX: Final = b"kvtwist-evictable:"
@@ -27,6 +27,7 @@ LISTING_BYTES: Final = 256
 """The memory that an inventory needs for a key, without the key itself."""
 SCAN_ABOVE_PART: Final = 0.8
 """Below this part of the share, no victim is needed soon, and a wrong size does no harm."""
+REFUSE_ABOVE_PART: Final = 1.2
 UNCERTAIN_PART: Final = 0.25
 """So much of the share may be counted, although it has been overwritten, deleted or has expired.
 More would evict keys well below the bound, and less would scan more often."""
@@ -99,8 +100,11 @@ class _Tier:
         self.size_bytes -= size_bytes
         return version, size_bytes
 
-    def oldest(self, spared: Container[bytes]) -> tuple[int, bytes] | None:
-        return next(((each[0], key) for key, each in self.listed.items() if key not in spared), None)
+    def oldest(self, is_spared: Callable[[bytes], bool]) -> tuple[int, bytes] | None:
+        for key, (version, _) in self.listed.items():
+            if not is_spared(key):
+                return version, key
+        return None
 
 
 _SMALL, _LARGE, _OVERSIZED = range(3)
@@ -204,6 +208,7 @@ class Inventory:
         self.victims: dict[bytes, tuple[int, int, int]] = {}
         self.survey: Survey | None = None
         self.was_scanned = False
+        self._has_changed = True  # since the last scan began
         self._uncertain_bytes = 0
         self._expected: OrderedDict[bytes, tuple[int, int]] = OrderedDict()  # log index and growth
         self._expected_bytes = 0
@@ -222,6 +227,7 @@ class Inventory:
 
     def note(self, version: int, key: bytes, value_bytes: int | None) -> None:
         """Take an applied change. ``None`` means that the key is gone."""
+        self._has_changed = True
         self.victims.pop(key, None)
         self._expected_bytes -= self._expected.pop(key, (0, 0))[1]
         for tier in self._tiers:
@@ -244,43 +250,67 @@ class Inventory:
         return max(0, size_bytes - self._expected.get(key, (0, 0))[1])
 
     def expect(self, key: bytes, value_bytes: int, index: int) -> None:
-        """Count a write that is about to get *index* in the log, or a later one."""
+        """Count a write that is about to get *index* in the log."""
         growth = self.growth(key, value_bytes)
         self._expected[key] = index, growth + self._expected.pop(key, (0, 0))[1]
         self._expected_bytes += growth
 
-    def forget_expected(self, applied_index: int) -> None:
-        """Forget the expected writes that have ended without a change."""
+    def forget_expected(self, applied_index: int, locked: Container[bytes]) -> None:
+        """Forget the expected writes that have ended without a change.
+
+        A transaction changes its *locked* keys only in a later entry.
+        """
         while self._expected and next(iter(self._expected.values()))[0] <= applied_index:
-            self._expected_bytes -= self._expected.popitem(last=False)[1][1]
+            key, (_, growth) = self._expected.popitem(last=False)
+            if key in locked:
+                self._expected[key] = applied_index + 1, growth
+            else:
+                self._expected_bytes -= growth
 
-    @property
-    def needs_trim(self) -> bool:
-        return self.projected_bytes > self.sizes.share_bytes or bool(self._tiers[_OVERSIZED].listed)
+    def must_refuse(self, growth: int) -> bool:
+        """Whether a write of this `growth` has outrun the trims.
 
-    def take_victims(self, wanted_bytes: int, count_max: int) -> list[tuple[bytes, int]]:
+        A partition with little left to evict takes any write, so that each can succeed at last.
+        """
+        share_bytes, projected = self.sizes.share_bytes, self.projected_bytes
+        is_over = projected + growth > REFUSE_ABOVE_PART * share_bytes
+        return is_over and growth > 0 and projected > SMALL_PART * share_bytes
+
+    def needs_trim(self, growth: int = 0) -> bool:
+        is_over = self.projected_bytes + growth > self.sizes.share_bytes
+        return is_over or bool(self._tiers[_OVERSIZED].listed)
+
+    def take_victims(
+        self, wanted_bytes: int, count_max: int, is_in_use: Callable[[bytes], bool]
+    ) -> list[tuple[bytes, int]]:
         """Choose keys until `projected_bytes` is at most *wanted_bytes*, and return their versions.
 
-        There are fewer if a scan must first find more.
+        There are fewer if a scan must first find more. Keys that are being written stay.
         """
+
+        def is_spared(key: bytes) -> bool:
+            return key in self._expected or is_in_use(key)
+
         taken: list[tuple[bytes, int]] = []
-        while len(taken) < count_max and (chosen := self._choose(wanted_bytes)):
+        while len(taken) < count_max and (chosen := self._choose(wanted_bytes, is_spared)):
             tier, key = chosen
             version, size_bytes = self._tiers[tier].remove(key)
             self.victims[key] = tier, version, size_bytes
             taken.append((key, version))
         return taken
 
-    def _choose(self, wanted_bytes: int) -> tuple[int, bytes] | None:
-        """Return the tier and the key of the next victim. A key that is being written stays."""
-        small, large, oversized = self._tiers
-        if found := oversized.oldest(self._expected):
+    def _choose(
+        self, wanted_bytes: int, is_spared: Callable[[bytes], bool]
+    ) -> tuple[int, bytes] | None:
+        """Return the tier and the key of the next victim."""
+        small, _, oversized = self._tiers
+        if found := oversized.oldest(is_spared):
             return _OVERSIZED, found[1]
         if self.projected_bytes <= wanted_bytes:
             return None
         spares_small = small.size_bytes < SMALL_PART * self.sizes.share_bytes
         tiers = (_LARGE,) if spares_small else (_LARGE, _SMALL)
-        heads = [(*head, at) for at in tiers if (head := self._tiers[at].oldest(self._expected))]
+        heads = [(*head, at) for at in tiers if (head := self._tiers[at].oldest(is_spared))]
         if not heads:
             return None
         _, key, tier = min(heads)
@@ -290,7 +320,8 @@ class Inventory:
         return self.victims[victim][0] == _OVERSIZED
 
     def put_back(self, victims: Iterable[tuple[bytes, int]], changed: Container[bytes]) -> None:
-        """Take back *victims* that were not deleted. Forget those that are known to be *changed*."""
+        """List *victims* again that were not deleted, unless they are *changed* or gone."""
+        self._has_changed = True
         for key, version in reversed([*victims]):
             if key in self.victims and self.victims[key][1] == version:
                 tier, _, size_bytes = self.victims.pop(key)
@@ -302,6 +333,8 @@ class Inventory:
     def needs_scan(self) -> bool:
         """Whether the size is too uncertain, or the listed victims will soon run out."""
         share_bytes, (small, large, oversized) = self.sizes.share_bytes, self._tiers
+        if self.survey is not None or not self._has_changed:
+            return False
         if not self.was_scanned or not (oversized.is_complete or oversized.listed):
             return True
         if self.projected_bytes <= SCAN_ABOVE_PART * share_bytes:
@@ -312,11 +345,13 @@ class Inventory:
         return is_short or self._uncertain_bytes > UNCERTAIN_PART * share_bytes
 
     def begin_scan(self, revision: int) -> Survey:
-        self.survey = Survey(self.sizes, revision)
+        self.survey, self._has_changed = Survey(self.sizes, revision), False
         return self.survey
 
     def end_scan(self, has_succeeded: bool) -> None:
         survey, self.survey = self.survey, None
-        if survey is not None and has_succeeded:
+        if survey is None or not has_succeeded:
+            self._has_changed = True
+        else:
             self._tiers = survey.tiers(self.victims)
             self.was_scanned, self._uncertain_bytes = True, 0

@@ -93,6 +93,12 @@ class Limits:
         "With groups auto, the partitions share a Raft log up to so much data. Use the same value "
         "on all nodes.",
     )
+    evictable_bytes_max: int = _setting(
+        0,
+        "The size of all keys under kvtwist-evictable:, of which the oldest are evicted. Use the "
+        "same value on all nodes. 0: 256 MiB, but at most an eighth of the disk, or a quarter of "
+        "data_bytes_max.",
+    )
 
     def __post_init__(self) -> None:
         if self.value_bytes_max > VALUE_BYTES_MAX_MAX:

@@ -11,6 +11,7 @@ from kvtwist.core.cluster.bootstrap import BootstrapRules, JoinRules
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.errors import KvtwistError
 from kvtwist.node.controller.controller import Controller
+from kvtwist.node.eviction.durable import durable_evictor
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.join import Join, Rejoin
@@ -132,6 +133,7 @@ def assemble(
 
     # The data path.
     partitions = RaftPartitions(reactor, config.name, host, store, transport)
+    evictor = durable_evictor(reactor, host, partitions, store, limits.evictable_bytes_max)
     router = shared.router(partitions, peers, host.is_alive)
     coordinator = Coordinator(config.name, router, partitions, versions)
     router.transactions = coordinator
@@ -144,6 +146,7 @@ def assemble(
         controller.stop()
         coordinator.stop()
         holds.stop()
+        evictor.stop()
         stopping = revocations.stop()
         return host.stop(why).addCallback(lambda _: stopping)
 
@@ -186,6 +189,7 @@ def assemble(
             host.is_switch_stuck,
             readiness.why_behind,
             host.copying,
+            evictor.figures,
         ),
         when_founded=(
             shared.arrival.warn_of_options,

@@ -7,6 +7,8 @@ from functools import partial
 
 from kvtwist.core.cluster.bootstrap import BootstrapRules
 from kvtwist.core.state.changes import NodeHistory
+from kvtwist.errors import KvtwistError
+from kvtwist.node.eviction.memory import memory_evictor
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.reachability import Reachability
@@ -50,6 +52,12 @@ def assemble(environment: Environment) -> Assembly:
         limits.data_bytes_max,
         NodeHistory(limits.watch_bytes_max),
     )
+    evictor = memory_evictor(reactor, partitions, config.settings.partitions, limits)
+
+    def stop_data(_: KvtwistError) -> None:
+        evictor.stop()
+        partitions.stop()
+
     router = shared.router(partitions, peers)
     return Assembly(
         place="memory only",
@@ -75,8 +83,12 @@ def assemble(environment: Environment) -> Assembly:
                 COPYING, "a cluster in memory cannot be backed up: only clusters on disk can"
             ),
         },
-        reports=Reports(lambda: {"key_count": partitions.key_count}, partitions.figures),
+        reports=Reports(
+            lambda: {"key_count": partitions.key_count},
+            partitions.figures,
+            eviction=evictor.figures,
+        ),
         when_founded=(shared.arrival.warn_of_options, partitions.start, reachability.start),
         before_stop=reachability.stop,
-        stop_data=lambda _: partitions.stop(),
+        stop_data=stop_data,
     )

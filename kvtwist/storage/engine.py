@@ -120,6 +120,9 @@ class Engine(EngineView, Protocol):
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the values in the order of *keys*."""
 
+    def scan_uncached(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Like `scan`, but what it reads displaces nothing from the cache."""
+
     def first_keys(
         self, start: bytes, end: bytes, count: int, tombstones_max: int
     ) -> tuple[list[bytes], bool]:

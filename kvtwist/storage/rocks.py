@@ -92,7 +92,12 @@ class RocksView:
     """
 
     def __init__(
-        self, database: Any, directory: Path, ends: Sequence[bytes | None], tombstones_max: int = 0
+        self,
+        database: Any,
+        directory: Path,
+        ends: Sequence[bytes | None],
+        tombstones_max: int = 0,
+        fills_cache: bool = True,
     ) -> None:
         self._directory = directory
         # RocksDB has bare pointers to these bytes.
@@ -103,7 +108,7 @@ class RocksView:
             while not self._iterators:
                 before = database.latest_sequence_number()
                 self._iterators = [
-                    database.iter(_read_options(end, tombstones_max)) for end in ends
+                    database.iter(_read_options(end, tombstones_max, fills_cache)) for end in ends
                 ]
                 if len(ends) > 1 and database.latest_sequence_number() != before:
                     self._iterators = []  # a commit came between two of them
@@ -250,6 +255,9 @@ class RocksEngine:
     ) -> Iterator[tuple[bytes, bytes]]:
         return self._new_view([end]).scan(start, end, reverse)
 
+    def scan_uncached(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._new_view([end], fills_cache=False).scan(start, end)
+
     def first_keys(
         self, start: bytes, end: bytes, count: int, tombstones_max: int
     ) -> tuple[list[bytes], bool]:
@@ -333,8 +341,10 @@ class RocksEngine:
         yield self._new_view([*sorted(ends), None])
         self.waited_seconds += max(0.0, time.monotonic() - time.process_time() - began)
 
-    def _new_view(self, ends: Sequence[bytes | None], tombstones_max: int = 0) -> RocksView:
-        view = RocksView(self._database, self._directory, ends, tombstones_max)
+    def _new_view(
+        self, ends: Sequence[bytes | None], tombstones_max: int = 0, fills_cache: bool = True
+    ) -> RocksView:
+        view = RocksView(self._database, self._directory, ends, tombstones_max, fills_cache)
         self._views.add(view)
         return view
 
@@ -508,13 +518,15 @@ def _writes(batch: Batch) -> Any:
     return writes
 
 
-def _read_options(end: bytes | None, tombstones_max: int) -> Any:
+def _read_options(end: bytes | None, tombstones_max: int, fills_cache: bool = True) -> Any:
     """Iterators hold the GIL. So they must not step over tombstones beyond *end*, nor delete the
     files that they were the last to use."""
     options = rocksdict.ReadOptions()
     options.set_background_purge_on_iterator_cleanup(True)
     if end is not None:
         options.set_iterate_upper_bound(end)
+    if not fills_cache:
+        options.fill_cache(False)
     if tombstones_max:
         options.set_max_skippable_internal_keys(tombstones_max)
     return options

@@ -46,6 +46,9 @@ class MemoryEngine:
     ) -> Iterator[tuple[bytes, bytes]]:
         return self._content.freeze().items(start, end, reverse)
 
+    def scan_uncached(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.scan(start, end)
+
     def first_keys(
         self, start: bytes, end: bytes, count: int, tombstones_max: int
     ) -> tuple[list[bytes], bool]:

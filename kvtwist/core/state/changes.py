@@ -23,6 +23,8 @@ from itertools import islice
 from typing import Final, TypeAlias
 from zlib import crc32
 
+from kvtwist.core.eviction import EVICTABLE_PREFIX
+
 PUT: Final = 0
 DELETED: Final = 1
 EXPIRED: Final = 2
@@ -118,6 +120,8 @@ class ChangeHistory:
     def note(self, revision: int, kind: int, key: bytes, value: bytes) -> None:
         """The partition has applied a change."""
         node, value_bytes = self._node, len(value)
+        if key.startswith(EVICTABLE_PREFIX):
+            node.on_evictable(self._partition, revision, key, value_bytes if kind == PUT else None)
         if kind != PUT:
             self._removals.note(revision, key)
         if value_bytes <= VALUE_BYTES_MAX:
@@ -213,6 +217,8 @@ class NodeHistory:
     :ivar on_change: called with the partition, the revision and the key of each change; ``None`` if
         no request waits for one.
     :ivar on_checkpoint: called after each checkpoint, while a change is being applied.
+    :ivar on_evictable: called for each change of an evictable key, like *on_change*, and with the
+        size of the new value; ``None`` if the key is gone.
     """
 
     __slots__ = (
@@ -223,6 +229,7 @@ class NodeHistory:
         "is_watchable",
         "on_change",
         "on_checkpoint",
+        "on_evictable",
         "room_bytes",
     )
 
@@ -235,6 +242,7 @@ class NodeHistory:
         self.room_bytes = self.bytes_max // STEPS
         self.on_change: Callable[[int, int, bytes], None] | None = None
         self.on_checkpoint: Callable[[], None] | None = None
+        self.on_evictable: Callable[[int, int, bytes, int | None], None] = lambda *_: None
 
     @property
     def size_bytes(self) -> int:

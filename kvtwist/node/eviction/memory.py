@@ -1,0 +1,60 @@
+"""Eviction at a ``--memory`` node. It trims in the turn after a write, and refuses none."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import deferLater
+
+from kvtwist.core.eviction import DEFAULT_BYTES, Stored
+from kvtwist.core.state.answers import Answer
+from kvtwist.core.state.commands import NO_SESSION, Write
+from kvtwist.core.state.machine import StateMachine
+from kvtwist.core.state.operations import Delete, VersionCondition
+from kvtwist.core.state.scan import ScanRange
+from kvtwist.node.eviction.evictor import PREFIX_END, Evictor
+from kvtwist.node.limits import Limits
+from kvtwist.node.partitions.memory import GENERATION, RECORD_BYTES, MemoryPartitions
+
+MEMORY_PART: Final = 1 / 4
+"""The default bound takes at most so much of ``data_bytes_max``."""
+
+
+def memory_evictor(
+    reactor: Any, partitions: MemoryPartitions, count: int, limits: Limits
+) -> Evictor:
+    default_bytes = min(DEFAULT_BYTES, int(MEMORY_PART * limits.data_bytes_max))
+    bytes_max = limits.evictable_bytes_max or default_bytes
+    owned = _Owned(reactor, partitions, count)
+    return Evictor(reactor, owned, partitions.history, bytes_max, RECORD_BYTES)
+
+
+class _Owned:
+    """`kvtwist.node.eviction.evictor.Evictable` partitions in memory."""
+
+    def __init__(self, reactor: Any, partitions: MemoryPartitions, count: int) -> None:
+        self._reactor = reactor
+        self._partitions = partitions
+        self.count = count
+
+    def led(self, number: int) -> StateMachine:
+        return self._partitions.partition(number).machine
+
+    def propose(
+        self, number: int, conditions: tuple[VersionCondition, ...], deletes: tuple[Delete, ...]
+    ) -> Deferred[Answer]:
+        partition = self._partitions.partition(number)
+        write = Write(partition.stamp_ms(), GENERATION, NO_SESSION, 0, 0, deletes, conditions)
+        return succeed(partition.apply_command(write))
+
+    def when_saved(self, number: int) -> Deferred[None]:
+        return succeed(None)
+
+    def read_page(self, number: int, start: bytes) -> Deferred[tuple[list[Stored], bytes | None]]:
+        """Requests get their turn between two pages."""
+        page = self.led(number).scan(ScanRange(start, PREFIX_END))
+        found = [(version, key, len(value)) for key, (value, version, _) in page.records]
+        if page.next_key is None:
+            return succeed((found, None))
+        return deferLater(self._reactor, 0, lambda: (found, page.next_key))
