@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvtwist.core.cluster.bootstrap import GatewayRules
+from kvtwist.errors import ConfigurationError
 from kvtwist.node.external.partitions import ExternalPartitions
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.snapshot_requests import SnapshotRequests
@@ -21,6 +22,11 @@ from kvtwist.wire import commands
 
 def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
     reactor, config, limits = environment.reactor, environment.config, environment.config.limits
+    if limits.evictable_bytes_max:
+        raise ConfigurationError(
+            "with --engine, another database stores the data, and nothing is evicted: leave out "
+            "--evictable-bytes-max"
+        )
     rules = GatewayRules(environment.member(), config.settings, engine.name)
     cluster = Cluster(environment.member(), (), rules)
     shared = Shared(environment, cluster)

@@ -131,6 +131,7 @@ class Parts:
                 server=self.server,
                 events=self.events,
                 figures=assembly.reports.figures,
+                eviction=assembly.reports.eviction,
                 trouble=trouble,
                 started_ms=shared.handshakes.started_ms,
                 wall_seconds=environment.wall_seconds,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from textwrap import wrap
+from typing import Final
 
 from kvtwist.cli.cluster.asking import survey_of
 from kvtwist.cli.cluster.waiting import Wait
@@ -16,6 +17,8 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import ACTIVE, JOINING
 from kvtwist.core.controller.rows import useful_voters
+from kvtwist.core.eviction import EVICTABLE_PREFIX
+from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import (
     ReplicaProblem,
     Verdict,
@@ -34,6 +37,9 @@ from kvtwist.errors import KvtwistError
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.survey import Survey
 
+LOOK_SECONDS: Final = 1.0
+"""How long status looks for an evictable key."""
+
 
 async def status(
     client: Client, printer: Printer, peers: str, with_partitions: bool, wait: Wait | None = None
@@ -51,11 +57,26 @@ async def status(
             printer.line(line)
         return EXIT_UNAVAILABLE
     verdicts = survey.verdicts(range(partition_map.settings.partitions))
-    if not printer.as_json:
-        for line in _lines(survey, partition_map, verdicts, with_partitions, printer.columns_max):
-            printer.line(line)
     is_usable = all(each.is_available for each in verdicts) and survey.alarm() is None
+    if not printer.as_json:
+        eviction = eviction_of(partition_map, survey.by_name())
+        is_shown = eviction.is_in_use
+        if not is_shown and eviction.not_evicting and is_usable:
+            is_shown = await _finds_evictable_key(client)
+        notes = [*survey.notes(verdicts), *(eviction.lines() if is_shown else ())]
+        columns_max = printer.columns_max
+        for line in _lines(survey, partition_map, verdicts, notes, with_partitions, columns_max):
+            printer.line(line)
     return EXIT_OK if is_usable and not survey.lacks_room(verdicts) else EXIT_UNAVAILABLE
+
+
+async def _finds_evictable_key(client: Client) -> bool:
+    """Look for one such key, because members that never evict do not report them."""
+    try:
+        scan = client.with_timeout(LOOK_SECONDS).scan(EVICTABLE_PREFIX, limit=1, keys_only=True)
+        return bool([each async for each in scan])
+    except KvtwistError:  # status must work without the right to read, and under overload
+        return False
 
 
 async def _wait_until_complete(client: Client, peers: str, wait: Wait) -> Survey:
@@ -104,6 +125,7 @@ def _lines(
     survey: ClusterStatus,
     partition_map: PartitionMap,
     verdicts: Sequence[Verdict],
+    notes: Sequence[str],
     with_partitions: bool,
     columns_max: int | None,
 ) -> Iterator[str]:
@@ -123,7 +145,7 @@ def _lines(
     yield from _strangers(partition_map, survey.answers)
     yield from _other_peers(survey)
     yield from _version_lines(survey, settings.durable and not partition_map.engine)
-    yield from survey.notes(verdicts)
+    yield from notes
     meta = survey.verdict_of_meta()
     problems = [*_problems(verdicts), *(() if meta is None else _meta_lines(meta))]
     if problems and survey.divergence() is None:  # else they would only promise an election

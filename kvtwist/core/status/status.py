@@ -28,6 +28,7 @@ from kvtwist.core.status.conflicts import (
 )
 from kvtwist.core.status.copies import cannot_catch_up, copy_notes
 from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
+from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import (
     CONGESTED,
     ReplicaHealth,
@@ -511,7 +512,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         summary = not_founded(status.waiting(), bool(status.foreign))
         return {"founded": False, "summary": summary._asdict(), "nodes": _nodes(status)}
     verdicts = status.verdicts(range(partition_map.settings.partitions))
-    lags = lag_by_member(verdicts)
+    lags, eviction = lag_by_member(verdicts), eviction_of(partition_map, status.by_name())
     return {
         "founded": True,
         "summary": status.summary(verdicts)._asdict(),
@@ -544,6 +545,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         "conflicts": [each.text for each in status.conflicts()],
         "in_doubt": [each._asdict() for each in status.doubts()],
         "cannot_catch_up": cannot_catch_up(verdicts),
+        **({"eviction": eviction._asdict()} if eviction.is_in_use or eviction.not_evicting else {}),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
         "notes": status.notes(verdicts),
         "meta": None if (meta := status.verdict_of_meta()) is None else partition_object(meta),

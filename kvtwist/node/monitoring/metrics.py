@@ -16,6 +16,7 @@ from twisted.internet.task import LoopingCall
 from kvtwist import __version__, is_compiled
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.events import Event
+from kvtwist.core.eviction import EvictionFigures
 from kvtwist.core.raft import Cause
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.core.status.metrics import COUNTER, GAUGE, HISTOGRAM, Labels, Metric, counter, gauge
@@ -72,6 +73,7 @@ class NodeMetrics:
         server: Server,
         events: NodeEvents,
         figures: Callable[[], PartitionFigures],
+        eviction: Callable[[], EvictionFigures | None],
         trouble: Callable[[], str],
         started_ms: int,
         wall_seconds: Callable[[], float],
@@ -85,6 +87,7 @@ class NodeMetrics:
         self._tallies = tallies
         self._server = server
         self._figures = figures
+        self._eviction = eviction
         self._trouble = trouble
         self._started_ms = started_ms
         self._wall_seconds = wall_seconds
@@ -137,6 +140,7 @@ class NodeMetrics:
             yield gauge("kvtwist_certificate_expiry_timestamp_seconds", meaning, end_seconds)
             yield self._expiring.metric()
         yield from self._partition_metrics()
+        yield from self._eviction_metrics()
         yield from self._transaction_metrics(durable.in_doubt() if durable else [])
         yield from self._member_metrics()
         yield from self._request_metrics()
@@ -182,6 +186,18 @@ class NodeMetrics:
         yield counter("kvtwist_applied_entries_total", meaning, self._applied)
         meaning = "Entries that this node has written to its logs."
         yield counter("kvtwist_synced_entries_total", meaning, self._synced)
+
+    def _eviction_metrics(self) -> Iterator[Metric]:
+        if (now := self._eviction()) is None:
+            return
+        meaning = "The bound for the evictable keys of the whole cluster, as this node applies it."
+        yield gauge("kvtwist_evictable_max_bytes", meaning, now.bytes_max)
+        meaning = "Size of the evictable keys led here, as of the last scan and the writes since."
+        yield gauge("kvtwist_evictable_bytes", meaning, now.size_bytes)
+        meaning = "Keys that this node has evicted."
+        yield counter("kvtwist_evicted_keys_total", meaning, now.evicted_keys)
+        meaning = "Keys evicted at once, because they were larger than their partition's share."
+        yield counter("kvtwist_evicted_oversized_keys_total", meaning, now.oversized_keys)
 
     def _transaction_metrics(self, in_doubt: list[InDoubt]) -> Iterator[Metric]:
         waiting = {(number, each.id) for each in in_doubt for number in each.waits_for}
