@@ -547,7 +547,7 @@ class Client(Recipes, HasTypedViews):
             raise TypeError(f"mapping is a dict of keys and values, not {type(mapping).__name__}")
         if lease is not None:
             write = partial(self._kv.put_many, mapping)
-            return leased(lease, self._kv, None, ttl_seconds is not None, write)
+            return leased(lease, self._kv, None, ttl_seconds is not None, write, mapping)
         return self._kv.put_many(mapping, ttl_seconds)
 
     def delete_many(self, keys: Iterable[KeyOrText]) -> Deferred[dict[KeyOrText, bool]]:

@@ -11,6 +11,7 @@ from kvtwist.api.operations import (
     checked_bytes,
     checked_seconds,
 )
+from kvtwist.core.eviction import EVICTABLE_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.core.text import quoted
 
@@ -37,6 +38,15 @@ def checked_count(name: str, number: int, highest: int) -> int:
     if not 1 <= number <= highest:
         raise ValueError(f"{name} is between 1 and {highest:,}, not {number}")
     return number
+
+
+def check_not_evictable(what: str, prefix: bytes, name: bytes) -> None:
+    """Refuse a *name* whose keys the nodes could evict. Its helper keys continue with a colon."""
+    if (prefix + name + b":").startswith(EVICTABLE_PREFIX):
+        raise ValueError(
+            f"the {what} {quoted(prefix + name)} could vanish, because nodes evict keys with the"
+            f" prefix {EVICTABLE_PREFIX.decode()!r}: choose a name outside that prefix"
+        )
 
 
 def helper_prefix(kind: str, name: bytes | str) -> bytes:

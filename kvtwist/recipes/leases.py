@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -15,7 +15,7 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import LockLost, ManyFailed
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
-from kvtwist.recipes.arguments import checked_lease
+from kvtwist.recipes.arguments import check_not_evictable, checked_lease
 from kvtwist.recipes.renewal import GIVEN_BACK, LEASE_OVER, Renewal
 
 _Result = TypeVar("_Result")
@@ -103,10 +103,11 @@ def leased(
     key: bytes | str | None,
     has_ttl: bool,
     write: Callable[..., Deferred[_Result]],
+    many_keys: Iterable[bytes | str] = (),
 ) -> Deferred[_Result]:
     """Call *write* with the ``ttl_seconds`` of *lease*, and renew what it has written.
 
-    :param key: ``None`` if the result has the versions of many keys.
+    :param key: ``None`` if the result has the versions of *many_keys*.
     """
     if not isinstance(lease, Lease):
         raise TypeError(f"lease is what `with lease() as lease` gives, not {type(lease).__name__}")
@@ -116,6 +117,8 @@ def leased(
         )
     if kv.links is not lease._kv.links:
         raise ValueError("the lease belongs to another client, or to the parent of this process")
+    for each in many_keys if key is None else (key,):
+        check_not_evictable("leased key", kv.prefix, checked_bytes("key", each))
     if lease._why_over:
         return fail(_loss(lease._why_over))
     began = kv.seconds()

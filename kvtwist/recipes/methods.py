@@ -12,7 +12,7 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition
-from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.arguments import TTL_SECONDS, check_not_evictable
 from kvtwist.recipes.elections import Election
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
@@ -61,6 +61,7 @@ class Recipes:
         :raises Unavailable: if an outage lasts that long.
         :raises LockLost: at the end of the block, if the lock was lost.
         """
+        check_not_evictable("lock", self._kv.prefix, checked_bytes("key", key))
         return Lock(self._kv, key, ttl_seconds, wait_seconds, value, on_lost)
 
     def lease(
@@ -98,10 +99,12 @@ class Recipes:
         :raises LockTaken: if another process has the key for all of `wait_seconds`.
         :raises Unavailable: if an outage lasts that long.
         """
+        check_not_evictable("registration", self._kv.prefix, checked_bytes("key", key))
         return Registering(self._kv, key, value, ttl_seconds, wait_seconds)
 
     def election(self, key: bytes | str) -> Election:
         """Return the `Election` whose leader holds the lock `key`. This sends no request."""
+        check_not_evictable("election", self._kv.prefix, checked_bytes("key", key))
         return Election(self._kv, key)
 
     def semaphore(
@@ -128,6 +131,7 @@ class Recipes:
         :raises LockLost: at the end of the block, if the permit was lost.
         :raises Refused: if the semaphore is held with another limit.
         """
+        check_not_evictable("semaphore", self._kv.prefix, checked_bytes("name", name))
         return Permit(self._kv, name, limit, ttl_seconds, wait_seconds, on_lost)
 
     def queue(
