@@ -18,9 +18,11 @@ from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, checked_seconds
 from kvtwist.blocking import Client, Condition, Consistency, Increment, Record
+from kvtwist.core.eviction import EVICTABLE_PREFIX
 from kvtwist.django.cache_values import MISSING, decode, encode, is_entry, is_int64
 from kvtwist.django.circuit_breaker import OUTAGE_ERRORS, CircuitBreaker
 from kvtwist.django.clients import shared_client
+from kvtwist.django.eviction_check import check_eviction_once
 from kvtwist.errors import (
     ConditionsFailed,
     KvtwistError,
@@ -36,7 +38,7 @@ KEY_BYTES_MAX: Final = 512
 """A longer key is stored under its hash."""
 DELETED_AT_ONCE: Final = 1000
 CULLING_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
-"""Django's, and without effect here: entries only expire."""
+"""Django's, and without effect here: the nodes bound an ``EVICTABLE`` cache, in bytes."""
 
 _must_raise = ContextVar("kvtwist_must_raise", default=False)
 """Suspends ``IGNORE_EXCEPTIONS``, for methods that read and set in order to invalidate."""
@@ -46,6 +48,9 @@ _must_be_current = ContextVar("kvtwist_must_be_current", default=False)
 
 class KvtwistCache(BaseCache):  # type: ignore[misc]
     """A cache whose keys begin with ``django:cache:KEY_PREFIX:``, whatever its ``KEY_FUNCTION``.
+
+    With the option ``EVICTABLE``, ``kvtwist-evictable:`` comes before that, so the nodes evict the
+    oldest entries at their bound.
 
     An entry with a wrong signature (`kvtwist.django.cache_values`) is a miss.
 
@@ -61,6 +66,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         super().__init__(params)
         given = params.get("OPTIONS", {})
         options = {name: given[name] for name in given if name not in CULLING_OPTIONS}
+        self._is_evictable = _pop_flag(options, "EVICTABLE")
         self._ignores = _pop_flag(options, "IGNORE_EXCEPTIONS")
         self._ignores_in_add = _pop_flag(options, "IGNORE_ADD_EXCEPTIONS")
         if self._ignores_in_add and not self._ignores:
@@ -74,6 +80,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         self._kv = shared_client(**options | ({"peers": location} if location else {}))
         # Quoted, so that no namespace begins with another one, or has a hash tag.
         self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
+        if self._is_evictable:
+            self._namespace = EVICTABLE_PREFIX + self._namespace
 
     @property
     def _ignored(self) -> tuple[type[KvtwistError], ...]:
@@ -102,6 +110,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             return
         with suppress(*self._ignored):
             self._guarded.put(stored, data, ttl_seconds=seconds)
+            self._check_eviction()
 
     def add(
         self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -116,6 +125,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             if seconds != 0:
                 known = record.version if record else 0
                 self._guarded.compare_and_set(stored, data, known, ttl_seconds=seconds)
+                self._check_eviction()
             return True
         return False
 
@@ -205,6 +215,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             return []
         try:
             self._guarded.put_many(values, ttl_seconds=seconds)
+            self._check_eviction()
         except ManyFailed as failed:
             returned: tuple[type, ...] = (TooLarge, *self._ignored)
             if not all(isinstance(error, returned) for error in failed.errors.values()):
@@ -252,6 +263,10 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         if isinstance(timeout, bool) or not isinstance(timeout, Real | timedelta):
             timeout = int(timeout)  # as Django's Redis backend does: text, or a Decimal
         return min(max(0.0, checked_seconds("timeout", timeout)), TTL_SECONDS_MAX)
+
+    def _check_eviction(self) -> None:
+        if self._is_evictable:
+            check_eviction_once(self._kv)
 
     def _record(self, stored: bytes) -> Record | None:
         try:

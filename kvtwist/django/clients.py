@@ -56,7 +56,7 @@ def shared_client(**overrides: Any) -> Client:
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(
                 f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"
-                ", and IGNORE_EXCEPTIONS, IGNORE_ADD_EXCEPTIONS and CONSISTENCY"
+                ", and EVICTABLE, IGNORE_EXCEPTIONS, IGNORE_ADD_EXCEPTIONS and CONSISTENCY"
                 " in the OPTIONS of a cache"
             )
         try:
