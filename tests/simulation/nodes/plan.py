@@ -102,6 +102,7 @@ class Plan:
     :ivar backups: whether a program makes backups, in `tests.simulation.transactions`.
     :ivar zones: how many zones the machines are in; 0: each is in its own.
     :ivar watch_bytes: the memory of a node for the latest changes.
+    :ivar cache_share_bytes: the bound of each partition's evictable keys; 0: nobody writes any.
     """
 
     seed: int
@@ -150,6 +151,7 @@ class Plan:
     groups: str = "each"
     switch_seconds: float = 0.0
     holds_for_replays: bool = False
+    cache_share_bytes: int = 0
 
 
 def draw(seed: int) -> Plan:
@@ -164,6 +166,8 @@ def draw(seed: int) -> Plan:
         disks=replace(plan.disks, late=late, record_seconds=record_seconds),
         holds_for_replays=Random(f"replays {seed}").random() < 0.3,
     )
+    if seed % 7 in (4, 6):
+        plan = replace(plan, cache_share_bytes=Random(f"cache {seed}").choice((3000, 8000)))
     if random.random() < 0.5:
         return plan
     return replace(

@@ -5,7 +5,8 @@
 3. *Recovery*: each partition must work within `RECOVERY_SECONDS` after the last fault. All moves
    must end. If a minority is sent away, the moves end before that.
 4. *Lasting faults*, in some runs: each call of a running client must succeed again, and in time.
-5. *Last round*: all replicas must become equal, and each key is read once more.
+5. *Last round*: the cache, if any, is filled again. All replicas must become equal, and each key is
+   read once more.
 
 A disk that has stayed full comes before 3: all partitions must work, and its member must leave. If
 a double fault has cost a group the majority of its disks, salvage takes the place of 3 to 5.
@@ -28,10 +29,12 @@ from twisted.python.failure import Failure as TwistedFailure
 from zope.interface import provider
 
 from kvtwist.client import Client
+from kvtwist.core.cluster.groups import META
 from kvtwist.errors import KvtwistError
 from kvtwist.node.replication.driving.replica import Replica
 from tests.linearizability.history import ABSENT, Kind, Operation
 from tests.simulation.nodes import lasting
+from tests.simulation.nodes.cache_writers import CacheWriters
 from tests.simulation.nodes.clients import EXPIRING, PAIR, ClientProcess
 from tests.simulation.nodes.faults import VISITOR_IP, Nemesis
 from tests.simulation.nodes.history import GRACE_SECONDS, History
@@ -69,6 +72,7 @@ SERVED_SECONDS = 1.5
 """For so long the calls are checked while faults last."""
 EXPIRY_SECONDS = 4.0
 """Enough for each key that expires, also after a time without a leader."""
+REFILL_SECONDS = 30.0
 
 
 class Simulation:
@@ -145,6 +149,9 @@ class Simulation:
         self.watcher = Watcher(plan, self.network, self.history, self.addresses)
         self.serverless = Serverless(plan.seed, self.network, self.history, self.addresses)
         self.impatient = ImpatientWriter(plan.seed, self.network, self.history, self.addresses)
+        self.cache = CacheWriters(
+            plan, self.network, self.history, self.addresses, self.inspector.wrong
+        )
         self.status = StatusCheck(self.network, self.machines, self.inspector)
         self._logged: list[str] = []
 
@@ -259,6 +266,8 @@ class Simulation:
             self.serverless.start()
         if self.plan.seed % 3 == 2:
             self.impatient.start()
+        if self.plan.cache_share_bytes:
+            self.cache.start()
 
     def _lost_groups(self) -> set[int]:
         """The groups that only salvage can help, once it is decided which ones these are."""
@@ -392,12 +401,26 @@ class Simulation:
         """All requests end, all replicas become equal, and each key is read once more."""
         self._run_for(1.0)
         self._rest()
+        if self.plan.cache_share_bytes:
+            self._refill_cache()
         self._must_scan()
         self._run_for(EXPIRY_SECONDS)
         self.history.must_have_expired()
         self._have_done([Kind.GET], [*self.keys, *PAIR, EXPIRING])
         self._must_converge()
+        if self.plan.cache_share_bytes:
+            for name, replica in self._replicas():
+                for each in replica.partitions if replica.group != META else ():
+                    self.cache.check(name, each)
         self._judge(self.counters)
+
+    def _refill_cache(self) -> None:
+        self.cache.refill()
+        if not self._run_until(self.cache.is_refilled, REFILL_SECONDS):
+            raise Violation("cache_takes_writes", f"not refilled within {REFILL_SECONDS} s")
+        self.cache.is_resting = True
+        if not self._run_until(lambda: not self.cache.open_count, RECOVERY_SECONDS):
+            raise Violation("every_operation_ends", "a call of a cache writer does not end")
 
     def _must_converge(self) -> None:
         self._settle()
@@ -442,7 +465,7 @@ class Simulation:
 
     def _rest(self) -> None:
         """All clients pause, and the program that watches catches up."""
-        self.scanner.is_resting = self.lock_users.is_resting = True
+        self.scanner.is_resting = self.lock_users.is_resting = self.cache.is_resting = True
         self.watcher.may_pause = False
         for client in self.clients:
             client.rest()
@@ -478,6 +501,8 @@ class Simulation:
         counts["locks"] = self.lock_users.count
         for name, count in self.watcher.counts.items():
             counts[f"watch: {name}"] = count
+        for name, count in self.cache.counts.items():
+            counts[f"cache: {name}"] = count
         counts["events"] = self.clock.done
         counts["virtual seconds"] = round(self.clock.now)
         counts["recovery: ms"] = round(1000 * self.recovery_seconds)

@@ -1,6 +1,7 @@
 """This simulator for `tests.simulation.campaign`."""
 
 from tests.simulation.campaign import Simulator
+from tests.simulation.nodes.cache_writers import KEPT
 from tests.simulation.nodes.identity_mutants import MUTANTS
 from tests.simulation.nodes.plan import draw
 from tests.simulation.nodes.simulation import Simulation
@@ -18,6 +19,13 @@ MINIMUM_PER_RUN = {
     "watch: changes": 50.0,
     "watch: compacted": 0.3,
     "watch: unavailable": 0.1,
+    "watch: evictions": 5.0,
+    "cache: keys written by put": 1.0,
+    "cache: keys written by put_many": 5.0,
+    "cache: keys written by transaction": 2.0,
+    "cache: oversized values": 0.3,
+    "cache: hits": 1.0,
+    "cache: sizes checked": 0.5,
     "entries": 30.0,
     "leaders": 3.0,
     "fault: crash": 0.1,
@@ -114,8 +122,8 @@ HUNTED = (
     "sessions_left_behind",
     "votes_released_before_sync",
 )
-"""Each other mutant has a test in `tests.simulation.nodes.test_mutants`."""
+HUNTED_BY = {**dict.fromkeys(HUNTED, ""), "evictable_prefix_lacks_its_colon": KEPT}
+"""With the invariant that must catch it, if any. Each other mutant has a test in
+`tests.simulation.nodes.test_mutants`."""
 
-SIMULATOR = Simulator(
-    "nodes", draw, Simulation, MUTANTS, MINIMUM_PER_RUN, dict.fromkeys(HUNTED, ""), 20
-)
+SIMULATOR = Simulator("nodes", draw, Simulation, MUTANTS, MINIMUM_PER_RUN, HUNTED_BY, 20)

@@ -54,6 +54,9 @@ class SupervisedMachine(Machine):
         clock_rate: float,
         gone: Callable[[str], None],
     ) -> None:
+        limits = Limits(watch_bytes_max=plan.watch_bytes)
+        if plan.cache_share_bytes:
+            limits = replace(limits, evictable_bytes_max=plan.cache_share_bytes * plan.partitions)
         config = NodeConfig(
             name=f"node-{number}",
             listen=address_of(number, plan),
@@ -61,7 +64,7 @@ class SupervisedMachine(Machine):
             zone=f"zone-{number % plan.zones}" if plan.zones else "",
             partitions=plan.partitions,
             replicas=plan.replicas,
-            limits=Limits(watch_bytes_max=plan.watch_bytes),
+            limits=limits,
             insecure=True,
             groups=plan.groups,
         )

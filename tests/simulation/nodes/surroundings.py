@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from random import Random
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -18,6 +19,7 @@ from kvtwist.kv.sending import runner
 from kvtwist.kv.watching import watch_polls
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
+from kvtwist.node.eviction import durable, evictor
 from kvtwist.node.partitions import reader
 from kvtwist.node.replication.driving import multiraft, recovery, replica
 from kvtwist.node.replication.log import backlog, compaction, large_writes
@@ -52,6 +54,16 @@ def _name(numbers: Iterator[int]) -> bytes:
 def outrun_snapshots(plan: Plan, patch: Patch) -> None:
     """Writes may outrun snapshots. Not after the faults, when each move must end under load."""
     patch.replace(compaction, "CATCH_UP_LOGS_BYTES_MAX", instead(plan.catch_up_bytes))
+
+
+def _lower_eviction(plan: Plan, patch: Patch) -> None:
+    """A leader may list only a few keys, and need several pages for a scan, and entries for a
+    trim."""
+    random = Random(f"eviction {plan.seed}")
+    memory_bytes = random.choice((1000, 3000, 1 << 20)) * plan.partitions
+    patch.replace(evictor, "MEMORY_BYTES", instead(memory_bytes))
+    patch.replace(evictor, "DELETES_PER_ENTRY", instead(random.choice((2, 64))))
+    patch.replace(durable, "PAGE_RECORDS", instead(random.choice((3, 256))))
 
 
 @contextmanager
@@ -90,6 +102,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(multiraft, "SAVE_TICKS", instead(plan.save_ticks))
         patch.replace(backlog, "WRITES_MIN", instead(plan.backlog_writes))
         patch.replace(Names, "_by_loop", instead(WeakKeyDictionary()))  # lookups refer to hosts
+        _lower_eviction(plan, patch)
         draw_pages(patch, plan.seed)
         if plan.seed % 4 == 3:  # most writes then wait in front of a shared log
             patch.replace(large_writes, "WAIT_ABOVE_BYTES", instead(0))

@@ -20,6 +20,7 @@ from kvtwist.core.ring import partition_of
 from kvtwist.errors import Compacted, KvtwistError
 from kvtwist.kv.cursor import read_cursor
 from kvtwist.testing.network import Network
+from tests.simulation.nodes.cache_writers import PREFIX
 from tests.simulation.nodes.history import History
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.surroundings import WATCHED_VALUE_BYTES_MAX
@@ -99,7 +100,9 @@ class Watcher:
         kind, key, value, version = change
         partition = partition_of(key, self._plan.partitions)
         last, self._revisions[partition] = self._revisions[partition], version
-        can_miss = self._plan.value_bytes > WATCHED_VALUE_BYTES_MAX
+        can_miss = (
+            max(self._plan.value_bytes, self._plan.cache_share_bytes) > WATCHED_VALUE_BYTES_MAX
+        )
         if version <= last or (version > last + 1 and not can_miss):
             raise AssertionError(f"the change after version {last} is {change}")
         if kind == "put":
@@ -108,6 +111,8 @@ class Watcher:
             self.known.pop(key, None)
         self._history.watched(key, version, self.known.get(key))
         self.counts["changes"] += 1
+        if kind == "deleted" and key.startswith(PREFIX):  # no client deletes these keys
+            self.counts["evictions"] += 1
 
     def _new_client(self, host: Any) -> Client:
         peers = [str(each) for each in self._peers]
