@@ -6,6 +6,7 @@ from unittest import mock
 
 from django.core.exceptions import ImproperlyConfigured
 from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import aio
 from kvtwist.client import redirects
@@ -18,6 +19,7 @@ from tests.certificates import Certificates
 from tests.client.test_django import DjangoCase
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase, DurableCluster
+from tests.engines.gateways import Gateways
 from tests.recipes.test_evictable_names import RECIPES, REFUSED
 
 EVICTABLE = {"OPTIONS": {"EVICTABLE": True}}
@@ -152,6 +154,18 @@ class WarningTests(DurableCase):
         self.cluster.run(RETRY_SECONDS)
         self.result(checking)
         self.assertEqual(len(self.lines), 1)
+
+
+class GatewayTests(SynchronousTestCase):
+    def test_it_warns(self):
+        self.patch(eviction_check, "_warned", set())
+        gateways, lines = Gateways(1), []
+        gateways.network.run(1)
+        client = gateways.client(1)
+        client._kv.links.log.report = lambda _, news: lines.append(news)
+        gateways.run(warn_unless_evicting(client))
+        (line,) = lines
+        self.assertIn("evicts nothing", line)
 
 
 class CertificateTests(WarningTests):
