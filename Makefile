@@ -177,10 +177,10 @@ mutant-seeds: $(FOR_TESTS) ## store a seed that catches each mutant, when hunts 
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180
-chaos: $(FOR_TESTS) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES, ENGINE, TRANSACTIONS, SWITCHES
+chaos: $(FOR_TESTS) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES, ENGINE, TRANSACTIONS, SWITCHES, CACHE
 	$(BIN)/python -m tests.chaos --seconds $(SECONDS) $(if $(SEED),--seed $(SEED)) \
 		$(if $(CHANGES),--changes $(CHANGES)) $(if $(ENGINE),--engine $(ENGINE)) \
-		$(if $(TRANSACTIONS),--transactions) $(if $(SWITCHES),--switches)
+		$(if $(TRANSACTIONS),--transactions) $(if $(SWITCHES),--switches) $(if $(CACHE),--cache)
 
 lessons: $(FOR_TESTS) ## record the lessons as web pages in build/lessons
 	$(BIN)/python docs/start/lessons.py build/lessons

@@ -4,6 +4,7 @@ python -m tests.chaos --seconds 180 --seed 7
 python -m tests.chaos --seed 7 --schedule
 python -m tests.chaos --transactions --seconds 600
 python -m tests.chaos --switches --changes join
+python -m tests.chaos --cache --seconds 60
 python -m tests.chaos --engine postgresql --seconds 60
 """
 
@@ -21,6 +22,7 @@ from pathlib import Path
 
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT
 from kvtwist.testing.processes import Processes
+from tests.chaos.cache import SHARE_BYTES
 from tests.chaos.campaign import Campaign, Plan, run_to_end
 from tests.chaos.cluster import Cluster
 from tests.chaos.evidence import FILE, read
@@ -53,6 +55,9 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--switches", action="store_true", help="also switch between the layouts of Raft groups"
+    )
+    parser.add_argument(
+        "--cache", action="store_true", help="also write evictable keys, far beyond a small bound"
     )
     parser.add_argument(
         "--nodes", type=int, help="(5, or 2 gateways; with --switches 3, or 4 with --changes)"
@@ -94,6 +99,8 @@ def _arguments() -> argparse.Namespace:
         parser.error("--transactions is not for gateways or --memory")
     if chosen.switches and (chosen.engine or chosen.memory or chosen.partitions == 1):
         parser.error("--switches is not for gateways, --memory or one partition")
+    if chosen.cache and (chosen.engine or chosen.memory):
+        parser.error("--cache is not for gateways or --memory")
     chosen.per_second = chosen.per_second or (240.0 if chosen.transactions else 600.0)
     if chosen.answers_min is None:
         chosen.answers_min = int(chosen.per_second * chosen.seconds / 3)
@@ -138,6 +145,7 @@ def main() -> int:
             engine=chosen.engine or "",
             transactions=chosen.transactions,
             switches=chosen.switches,
+            cache=chosen.cache,
         )
         if chosen.schedule:
             print(*schedule, sep="\n")
@@ -200,6 +208,8 @@ def _run(plan: Plan, network: Network | None, evidence: Path | None, stack: Exit
         cluster = Cluster(plan.nodes, None, plan.options, engine=servers.url)
     else:
         options = (f"--partitions={plan.partitions}", *plan.options)
+        if plan.cache:
+            options += (f"--evictable-bytes-max={SHARE_BYTES * plan.partitions}",)
         cluster = Cluster(plan.nodes, network, options, plan.changes is Changes.JOIN)
     stack.callback(cluster.close)
     print(f"data in {cluster.directory}", flush=True)

@@ -50,6 +50,7 @@ class Plan:
     :ivar answers_min: the load goes on until it has so many, for `OVERTIME_SECONDS_MAX` at most.
     :ivar changes: what changes all the time; ``None`` if replicas cannot move.
     :ivar switches: whether the layout is switched all the time.
+    :ivar cache: whether further clients write evictable keys.
     :ivar options: for every node, in addition to ``--partitions``.
     :ivar engine: what is behind the nodes, if they are gateways. Then *partitions* only divide the
         keys among the lanes of the clients.
@@ -69,6 +70,7 @@ class Plan:
     engine: str = ""
     transactions: bool = False
     switches: bool = False
+    cache: bool = False
 
 
 class Campaign(ABC):

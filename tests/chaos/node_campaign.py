@@ -7,14 +7,15 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, TimeoutError, succeed
+from twisted.internet.defer import Deferred, DeferredList, FirstError, TimeoutError, succeed
 
 from kvtwist.client.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.groups import EACH, ONE
-from kvtwist.errors import StorageError
+from kvtwist.errors import KvtwistError, StorageError
 from kvtwist.wire import commands
-from tests.chaos.campaign import WATCH_SECONDS, Campaign, Plan
+from tests.chaos.cache import Cache
+from tests.chaos.campaign import RECOVERY_SECONDS_MAX, WATCH_SECONDS, Campaign, Plan
 from tests.chaos.cluster import Cluster
 from tests.chaos.faults import Faults
 from tests.chaos.members import KINDS, Changes, Members
@@ -22,6 +23,7 @@ from tests.chaos.moves import AT_ONCE, Moves, number_of
 from tests.chaos.network import Network
 from tests.chaos.outages import Condition, Span, good_times
 from tests.chaos.remains import survey
+from tests.chaos.report import Report
 from tests.chaos.switches import Switches
 from tests.chaos.verdict import wrong_with
 from tests.linearizability.history import Operation
@@ -54,6 +56,13 @@ class NodeCampaign(Campaign):
         )
         random = Random(f"switches {plan.seed}")
         self._switches = Switches(reactor, self._moves, self._control, self._say, random)
+        self._cache = Cache(reactor, cluster.peers, plan.partitions, Random(f"cache {plan.seed}"))
+
+    def judge(self) -> Report:
+        report = super().judge()
+        if self._plan.cache:
+            self._cache.judge(report)
+        return report
 
     def stop(self) -> None:
         """Also compare the data of the nodes."""
@@ -80,6 +89,7 @@ class NodeCampaign(Campaign):
         moving = Deferred.fromCoroutine(self._moves.run(at_once))
         changing = Deferred.fromCoroutine(self._members.run(plan.changes))
         switching = Deferred.fromCoroutine(self._switches.run()) if plan.switches else succeed(None)
+        caching = Deferred.fromCoroutine(self._cache.run()) if plan.cache else succeed(None)
         aim = self._switches.aim if plan.switches else None
         await self._faults.run(plan.schedule, self._began, aim)
         await self._last()
@@ -91,6 +101,11 @@ class NodeCampaign(Campaign):
         await switching
         if plan.changes is not None or plan.switches:
             await self._end_changes(changing)
+        self._cache.end()
+        try:
+            await caching.addTimeout(RECOVERY_SECONDS_MAX, self._reactor)
+        except (TimeoutError, FirstError, KvtwistError) as error:
+            self._problems.append(f"the cache writers did not end well: {error!r}")
 
     async def _end(self) -> None:
         await self._control.close()

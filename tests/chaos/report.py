@@ -48,6 +48,7 @@ class Report:
     :ivar snapshots: how many snapshots the replicas installed; ``None`` for gateways.
     :ivar engine: what is behind the nodes, if they are gateways.
     :ivar watched: what the watcher of gateways saw.
+    :ivar cache: what happened to the evictable keys, if any were written.
     :ivar problems: errors of the cluster or its clients.
     :ivar wrong: errors in the history.
     :ivar too_little: why the run is invalid (X1).
@@ -80,6 +81,7 @@ class Report:
     snapshots: int | None = 0
     engine: str = ""
     watched: str = ""
+    cache: str = ""
     judged: str = ""
     remains: str = ""
     problems: list[str] = field(default_factory=list)
@@ -134,6 +136,7 @@ class Report:
             f"starts: {_spread(self.starts_seconds)}",
             f"after the last fault all partitions took writes within {self.recovery_seconds} s",
             *(f"this process was held up for {each:.1f} s" for each in self.stalls_seconds),
+            *([f"cache: {self.cache}"] if self.cache else []),
             f"checked: {self.judged}",
             *([f"watched: {self.watched}"] if self.engine else of_nodes),
             *(f"PROBLEM {problem}" for problem in self.problems),
