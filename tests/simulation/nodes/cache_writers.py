@@ -32,8 +32,10 @@ KEPT_VALUE = b"kept" * 75
 """It is too large to be spared as a small value."""
 KEYS_PER_PARTITION = 30
 """Together they are several times as large as its share."""
+HOT_KEYS = 6
+"""Half of a lane's calls go to so few keys, which are often overwritten before they are evicted."""
 LANES = 2
-THINK_SECONDS = 0.15
+THINK_SECONDS = 0.2
 OVERSHOOT_MAX = 1.25
 KEPT = "only_evictable_keys_are_evicted"
 
@@ -109,10 +111,10 @@ class CacheWriters:
                     if key not in self._kept_written:
                         await client.put(key, KEPT_VALUE)
                         self._kept_written.append(key)
-                if random.random() < 0.25:
-                    await self._read(client, random.sample(keys, 4), random.sample(kept_keys, 2))
-                else:
-                    await self._write(client, keys, random.choice(kept_keys))
+                some = keys[:HOT_KEYS] if random.random() < 0.5 else keys
+                await self._write(client, some, random.choice(kept_keys))
+                if random.random() < 0.5:
+                    await self._read(client, random.sample(some, 6), random.sample(kept_keys, 2))
             except KvtwistError:
                 if random.random() < 0.5:  # all members may have moved
                     client.close()

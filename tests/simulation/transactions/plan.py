@@ -55,6 +55,7 @@ def draw(seed: int) -> Plan:
         timeouts_seconds=random.choice(((2.0,), (2.0, 0.3), (1.0, 0.3))),
         locks=False,
         lasting=(),
+        cache_share_bytes=0,
         # A clone suspends the patch of `Partition.submit_read`, which would end slow reads.
         once=tuple(each for each in plan.once if each not in of_nodes.SECOND_CLUSTERS),
         backups=random.random() < 0.4,
