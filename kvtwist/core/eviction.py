@@ -41,7 +41,7 @@ class EvictionFigures(NamedTuple):
 
     :ivar bytes_max: the bound for the whole cluster, as this node applies it.
     :ivar size_bytes: in the partitions that it leads, as of their last scans and the writes since.
-        A partition counts only after the first evictable write under this leader.
+        After its start, a node may count nothing until it has seen an evictable write.
     :ivar evicted_keys: since the node has started.
     :ivar oversized_keys: those of them whose value was larger than its partition's share.
     """
@@ -66,6 +66,9 @@ class Sizes(NamedTuple):
 
     def of(self, key: bytes, value_bytes: int) -> int:
         return len(key) + value_bytes + self.record_bytes
+
+    def is_oversized(self, key: bytes, value_bytes: int) -> bool:
+        return self.of(key, value_bytes) > self.share_bytes
 
 
 class _Tier:
@@ -111,7 +114,7 @@ _SMALL, _LARGE, _OVERSIZED = range(3)
 
 
 def _tier_of(sizes: Sizes, key: bytes, value_bytes: int) -> int:
-    if sizes.of(key, value_bytes) > sizes.share_bytes:
+    if sizes.is_oversized(key, value_bytes):
         return _OVERSIZED
     return _SMALL if value_bytes <= SMALL_BYTES else _LARGE
 
@@ -212,6 +215,7 @@ class Inventory:
         self._uncertain_bytes = 0
         self._expected: OrderedDict[bytes, tuple[int, int]] = OrderedDict()  # log index and growth
         self._expected_bytes = 0
+        self._expected_oversized: set[bytes] = set()
 
     @property
     def size_bytes(self) -> int:
@@ -230,6 +234,7 @@ class Inventory:
         self._has_changed = True
         self.victims.pop(key, None)
         self._expected_bytes -= self._expected.pop(key, (0, 0))[1]
+        self._expected_oversized.discard(key)
         for tier in self._tiers:
             if key in tier.listed:
                 tier.remove(key)
@@ -242,18 +247,23 @@ class Inventory:
 
     def growth(self, key: bytes, value_bytes: int) -> int:
         """Return what a write of *key* would add to `projected_bytes`."""
-        size_bytes = self.sizes.of(key, value_bytes)
-        if size_bytes > self.sizes.share_bytes:
+        if self.sizes.is_oversized(key, value_bytes):
             return 0
-        for tier in self._tiers[:_OVERSIZED]:
-            size_bytes -= tier.listed.get(key, (0, 0))[1]
-        return max(0, size_bytes - self._expected.get(key, (0, 0))[1])
+        return max(0, self.sizes.of(key, value_bytes) - self._counted_bytes(key))
+
+    def _counted_bytes(self, key: bytes) -> int:
+        """Return the part of `projected_bytes` that is known to be that of *key*."""
+        small, large, _ = self._tiers
+        listed = small.listed.get(key) or large.listed.get(key) or (0, 0)
+        return listed[1] + self._expected.get(key, (0, 0))[1]
 
     def expect(self, key: bytes, value_bytes: int, index: int) -> None:
         """Count a write that is about to get *index* in the log."""
         growth = self.growth(key, value_bytes)
         self._expected[key] = index, growth + self._expected.pop(key, (0, 0))[1]
         self._expected_bytes += growth
+        if self.sizes.is_oversized(key, value_bytes):
+            self._expected_oversized.add(key)
 
     def forget_expected(self, applied_index: int, locked: Container[bytes]) -> None:
         """Forget the expected writes that have ended without a change.
@@ -266,15 +276,23 @@ class Inventory:
                 self._expected[key] = applied_index + 1, growth
             else:
                 self._expected_bytes -= growth
+                self._expected_oversized.discard(key)
 
-    def must_refuse(self, growth: int) -> bool:
-        """Whether a write of this `growth` has outrun the trims.
+    def must_refuse(self, growth: int, keys: Iterable[bytes]) -> bool:
+        """Whether a write of *keys* with this `growth` has outrun the trims.
 
-        A partition with little left to evict takes any write, so that each can succeed at last.
+        A partition with little else to evict takes any write, so that each can succeed at last.
         """
         share_bytes, projected = self.sizes.share_bytes, self.projected_bytes
-        is_over = projected + growth > REFUSE_ABOVE_PART * share_bytes
-        return is_over and growth > 0 and projected > SMALL_PART * share_bytes
+        if not growth or projected + growth <= REFUSE_ABOVE_PART * share_bytes:
+            return False
+        return projected - sum(map(self._counted_bytes, keys)) > SMALL_PART * share_bytes
+
+    @property
+    def has_oversized(self) -> bool:
+        """Whether a value over the share is being written, or has yet to be deleted."""
+        is_victim = any(each[0] == _OVERSIZED for each in self.victims.values())
+        return is_victim or bool(self._tiers[_OVERSIZED].listed or self._expected_oversized)
 
     def needs_trim(self, growth: int = 0) -> bool:
         is_over = self.projected_bytes + growth > self.sizes.share_bytes
@@ -310,7 +328,12 @@ class Inventory:
             return None
         spares_small = small.size_bytes < SMALL_PART * self.sizes.share_bytes
         tiers = (_LARGE,) if spares_small else (_LARGE, _SMALL)
-        heads = [(*head, at) for at in tiers if (head := self._tiers[at].oldest(is_spared))]
+        heads = []
+        for at in tiers:
+            if head := self._tiers[at].oldest(is_spared):
+                heads.append((*head, at))
+            elif not self._tiers[at].is_complete:
+                return None  # an older key may be among those that only a scan can find
         if not heads:
             return None
         _, key, tier = min(heads)

@@ -64,6 +64,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
 
     def __init__(self, location: str | Iterable[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
+        if "EVICTABLE" in params:
+            raise ImproperlyConfigured("EVICTABLE belongs into the OPTIONS of the cache")
         given = params.get("OPTIONS", {})
         options = {name: given[name] for name in given if name not in CULLING_OPTIONS}
         self._is_evictable = _pop_flag(options, "EVICTABLE")

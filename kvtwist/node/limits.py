@@ -96,8 +96,8 @@ class Limits:
     evictable_bytes_max: int = _setting(
         0,
         "The size of all keys under kvtwist-evictable:, of which the oldest are evicted. Use the "
-        "same value on all nodes. 0: 256 MiB, but at most an eighth of the disk, or a quarter of "
-        "data_bytes_max.",
+        "same value on all nodes. 0: 256 MiB, but at most an eighth of the disk, or with --memory "
+        "a quarter of data_bytes_max.",
     )
 
     def __post_init__(self) -> None:
@@ -105,6 +105,11 @@ class Limits:
             raise ConfigurationError(
                 f"value_bytes_max={self.value_bytes_max} does not work: clients read values of up "
                 f"to {VALUE_BYTES_MAX_MAX} bytes"
+            )
+        if 0 < self.evictable_bytes_max <= 1024:
+            raise ConfigurationError(
+                f"evictable_bytes_max={self.evictable_bytes_max} does not work: that is in bytes, "
+                "and leaves room for no key. Write a unit, as in 256MiB"
             )
         box_bytes_max = self.per_connection().boxes.box_bytes_max
         if 0 < self.held_bytes_max < box_bytes_max:

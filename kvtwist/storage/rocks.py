@@ -526,7 +526,7 @@ def _read_options(end: bytes | None, tombstones_max: int, fills_cache: bool = Tr
     if end is not None:
         options.set_iterate_upper_bound(end)
     if not fills_cache:
-        options.fill_cache(False)
+        options.fill_cache(False)  # type: ignore[call-arg]  # its stub lacks the argument
     if tombstones_max:
         options.set_max_skippable_internal_keys(tombstones_max)
     return options

@@ -68,7 +68,7 @@ def _not_evicting_notes(members: list[str], engine: str) -> Iterator[str]:
     elif members:
         yield (
             f"nothing is evicted in the partitions led by {names(members)}: upgrade to a release "
-            "after 0.10.0"
+            "from 0.11.0 on"
         )
 
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.eviction import DEFAULT_BYTES, EVICTABLE_PREFIX, Stored
@@ -30,8 +30,12 @@ RECORD_BYTES: Final = 64
 PAGE_RECORDS: Final = 256
 PAGE_BYTES: Final = 1 << 20
 """The reactor waits while a page is read, because RocksDB's iterators hold the GIL."""
+FILES_FACTOR: Final = 4
+"""The files of a small cache can be so much larger than its bound."""
 DISK_PART: Final = 1 / 8
-"""The default bound takes at most so much of the disk, because files can be four times larger."""
+"""The default bound takes at most so much of the disk."""
+
+_log = Logger(namespace="kvtwist.node")
 
 
 def durable_evictor(
@@ -42,25 +46,26 @@ def durable_evictor(
     :param bytes_max: 0 for the default.
     """
 
-    def indexes(group: int) -> tuple[int, int]:
-        log = host.replicas.replica(group).log
-        return log.applied_index, log.raft.last_index
-
-    def make_room(group: int, command: Logged) -> KvtwistError | None:
+    def before_write(group: int, command: Logged) -> KvtwistError | None:
         if group == META:
             return None
         by_partition: dict[int, dict[bytes, int]] = {}
         for key, value_bytes in _evictable_values(command):
             by_partition.setdefault(partition_of(key, led.count), {})[key] = value_bytes
         for number, values in by_partition.items():
-            if error := evictor.make_room(number, values, partial(indexes, group)):
+            if error := evictor.before_write(number, values):
                 return error
         return None
 
     default_bytes = min(DEFAULT_BYTES, int(DISK_PART * store.space.capacity_bytes) or DEFAULT_BYTES)
+    if 0 < store.space.capacity_bytes < FILES_FACTOR * bytes_max:
+        _log.warn(
+            f"--evictable-bytes-max is over 1/{FILES_FACTOR} of the disk, so the evictable keys "
+            "may still fill it"
+        )
     led = _Replicas(host, partitions, store)
     evictor = Evictor(reactor, led, host.history, bytes_max or default_bytes, RECORD_BYTES)
-    host.make_room = make_room
+    host.before_write = before_write
     return evictor
 
 
@@ -95,6 +100,10 @@ class _Replicas:
     def led(self, number: int) -> StateMachine | None:
         replica = self._host.replicas.partitions.get(number)
         return replica.machine if replica is not None and replica.leads else None
+
+    def indexes(self, number: int) -> tuple[int, int]:
+        log = self._host.replicas.partitions[number].log
+        return log.applied_index, log.raft.last_index
 
     def propose(
         self, number: int, conditions: tuple[VersionCondition, ...], deletes: tuple[Delete, ...]

@@ -4,12 +4,13 @@ A leader proposes the deletes just before the write that needs their room. So no
 them, and the bound holds however many writes are in flight. Only a write for which no victim is
 known can be refused.
 
-Nothing here is stored, or runs before the first write of an evictable key.
+Nothing here is stored. A node that has seen no evictable key scans only the partitions that are
+larger than their share.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
@@ -35,8 +36,6 @@ SLACK_BYTES_MAX: Final = 256 << 10
 DELETES_PER_ENTRY: Final = 64
 DELETES_IN_FLIGHT_MAX: Final = 1024
 """More would delay other writes while a cache shrinks to a new bound."""
-RETRY_SECONDS: Final = 0.5
-"""After a delete or a scan has failed."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -50,6 +49,9 @@ class Evictable(Protocol):
 
     def led(self, number: int) -> StateMachine | None:
         """The state of the partition, if this node leads it."""
+
+    def indexes(self, number: int) -> tuple[int, int]:
+        """The applied and the last index in the log of a partition that this node leads."""
 
     def propose(
         self, number: int, conditions: tuple[VersionCondition, ...], deletes: tuple[Delete, ...]
@@ -97,7 +99,7 @@ class Evictor:
         self._to_trim: dict[int, None] = {}
         self._to_scan: dict[int, None] = {}
         self._timer: Any = None
-        self._is_scanning = self._is_stopped = False
+        self._is_scanning = self._is_stopped = self._has_seen_keys = False
         self._deletes_in_flight = self._evicted_keys = self._oversized_keys = 0
         history.on_evictable = self._note
 
@@ -108,41 +110,65 @@ class Evictor:
             self._timer = None
 
     def figures(self) -> EvictionFigures:
-        known = (self._current(number) for number in [*self._tracked])
-        inventories = (each.inventory for each in known if each and each.inventory.was_scanned)
-        size_bytes = sum(each.size_bytes for each in inventories)
-        return EvictionFigures(
-            self._bytes_max, size_bytes, self._evicted_keys, self._oversized_keys
+        known = [each for number in [*self._tracked] if (each := self._current(number))]
+        size_bytes = sum(
+            # An inventory misses the removals of the keys that it does not list.
+            min(each.inventory.size_bytes, self._all_bytes(each.machine))
+            for each in known
+            if each.inventory.was_scanned
         )
+        counts = self._evicted_keys, self._oversized_keys
+        return EvictionFigures(self._bytes_max, size_bytes, *counts)
 
-    def make_room(
-        self, number: int, values: dict[bytes, int], indexes: Callable[[], tuple[int, int]]
-    ) -> KvtwistError | None:
+    def tick(self) -> None:
+        """Begin with new leaderships, and repeat failed deletes and scans. Call it each second."""
+        count = self._partitions.count
+        for number in range(count):
+            machine = self._partitions.led(number)
+            is_large = machine is not None and self._all_bytes(machine) > self._bytes_max // count
+            is_needed = is_large or self._has_seen_keys
+            if (is_needed or number in self._tracked) and (tracked := self._tracking(number)):
+                self._forget_ended_writes(tracked)
+                self._plan(tracked)
+
+    def before_write(self, number: int, values: dict[bytes, int]) -> KvtwistError | None:
         """Propose the deletes that a write needs, before the caller proposes that write.
 
         :param values: the size of each value that it stores under an evictable key.
-        :param indexes: returns the applied and the last index of the log.
         :returns: the error if the write must be refused.
         """
         if (tracked := self._tracking(number)) is None:
             return None
         inventory = tracked.inventory
-        inventory.forget_expected(indexes()[0], tracked.machine.locks)
+        self._forget_ended_writes(tracked)
         growth = sum([inventory.growth(*each) for each in values.items()])
         if inventory.needs_trim(growth):
             self._trim(tracked, growth, values)
         self._plan(tracked)
-        if inventory.must_refuse(growth):
+        # No trim makes room for a value over the share, so a node takes one such write at a time.
+        is_oversized = any(inventory.sizes.is_oversized(*each) for each in values.items())
+        if inventory.must_refuse(growth, values) or (is_oversized and self._has_oversized()):
             return Overloaded(
                 f"partition {number} is still evicting keys to make room: try again later"
             )
-        index = indexes()[1] + 1
+        index = self._partitions.indexes(number)[1] + 1
         for key, value_bytes in values.items():
             inventory.expect(key, value_bytes, index)
         return None
 
+    def _has_oversized(self) -> bool:
+        return any(each.inventory.has_oversized for each in self._tracked.values())
+
+    def _forget_ended_writes(self, tracked: _Tracked) -> None:
+        applied_index, _ = self._partitions.indexes(tracked.number)
+        tracked.inventory.forget_expected(applied_index, tracked.machine.locks)
+
+    def _all_bytes(self, machine: StateMachine) -> int:
+        return machine.data_bytes + self._record_bytes * machine.key_count
+
     def _note(self, number: int, version: int, key: bytes, value_bytes: int | None) -> None:
         """Take an applied change. The state machine is in the middle of its entry."""
+        self._has_seen_keys = True
         if (tracked := self._tracking(number)) is not None:
             tracked.inventory.note(version, key, value_bytes)
             self._plan(tracked)
@@ -166,22 +192,24 @@ class Evictor:
         if machine is None or machine.history is None or self._is_stopped:
             return None
         sizes = Sizes(self._bytes_max // count, self._record_bytes, MEMORY_BYTES // count)
-        all_bytes = machine.data_bytes + self._record_bytes * machine.key_count
-        inventory = Inventory(sizes, min(all_bytes, sizes.share_bytes))
+        inventory = Inventory(sizes, min(self._all_bytes(machine), sizes.share_bytes))
         tracked = _Tracked(number, inventory, machine, machine.history, machine.history.began)
         self._tracked[number] = tracked
         return tracked
 
-    def _plan(self, tracked: _Tracked, delay_seconds: float = 0) -> None:
+    def _plan(self, tracked: _Tracked) -> None:
         """Have `_work` look at the partition, if it needs a trim or a scan."""
         inventory = tracked.inventory
         if inventory.needs_scan:
             self._to_scan[tracked.number] = None
         if inventory.needs_trim():
             self._to_trim[tracked.number] = None
+        self._wake()
+
+    def _wake(self) -> None:
         has_work = self._to_trim or (self._to_scan and not self._is_scanning)
         if has_work and self._timer is None and not self._is_stopped:
-            self._timer = self._reactor.callLater(delay_seconds, self._work)
+            self._timer = self._reactor.callLater(0, self._work)
 
     def _work(self) -> None:
         self._timer = None
@@ -239,7 +267,14 @@ class Evictor:
             tracked.has_failed = True
             if isinstance(answer, Failure) and not answer.check(KvtwistError):
                 _log.failure("a bug in eviction", answer)
-        self._plan(tracked, RETRY_SECONDS if tracked.has_failed else 0)
+        self._go_on(tracked, tracked.has_failed)
+
+    def _go_on(self, tracked: _Tracked, has_failed: bool) -> None:
+        """Work that has failed may fail again at once, so it waits for a write or a `tick`."""
+        if has_failed:
+            self._wake()
+        else:
+            self._plan(tracked)
 
     async def _scan(self, tracked: _Tracked) -> None:
         """Read the prefix page by page, without a barrier: no client sees the result."""
@@ -255,4 +290,4 @@ class Evictor:
         finally:
             self._is_scanning = False
             inventory.end_scan(has_succeeded=start is None)
-            self._plan(tracked, 0 if start is None else RETRY_SECONDS)
+            self._go_on(tracked, has_failed=start is not None)

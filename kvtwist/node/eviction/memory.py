@@ -13,6 +13,7 @@ from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Delete, VersionCondition
 from kvtwist.core.state.scan import ScanRange
+from kvtwist.errors import ConfigurationError
 from kvtwist.node.eviction.evictor import PREFIX_END, Evictor
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import GENERATION, RECORD_BYTES, MemoryPartitions
@@ -24,6 +25,12 @@ MEMORY_PART: Final = 1 / 4
 def memory_evictor(
     reactor: Any, partitions: MemoryPartitions, count: int, limits: Limits
 ) -> Evictor:
+    """:raises ConfigurationError: when the bound leaves no memory for other keys."""
+    if limits.evictable_bytes_max >= max(1, limits.data_bytes_max):
+        raise ConfigurationError(
+            f"evictable_bytes_max={limits.evictable_bytes_max} does not work: with --memory, it "
+            f"must be under data_bytes_max={limits.data_bytes_max}"
+        )
     default_bytes = min(DEFAULT_BYTES, int(MEMORY_PART * limits.data_bytes_max))
     bytes_max = limits.evictable_bytes_max or default_bytes
     owned = _Owned(reactor, partitions, count)
@@ -40,6 +47,9 @@ class _Owned:
 
     def led(self, number: int) -> StateMachine:
         return self._partitions.partition(number).machine
+
+    def indexes(self, number: int) -> tuple[int, int]:
+        return (index := self.led(number).applied_index), index
 
     def propose(
         self, number: int, conditions: tuple[VersionCondition, ...], deletes: tuple[Delete, ...]

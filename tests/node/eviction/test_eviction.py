@@ -3,9 +3,11 @@
 from dataclasses import replace
 
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
 from kvtwist.core.ring import partition_of
+from kvtwist.errors import ConfigurationError
 from kvtwist.node.eviction import evictor
 from kvtwist.node.limits import Limits
 from tests.cluster import MemoryCluster
@@ -150,15 +152,36 @@ class DiskTests(Scenes, DurableCase):
         self.assertLess(self.write(32, 600, name="later"), 1.25 * BOUND)
         self.assertFalse([key for key in self.keys() if key.startswith("page")])
 
-    def test_a_lower_bound_applies_at_the_next_write(self):
+    def test_values_over_the_share_take_turns(self):
+        self.client = self.cluster.client(timeout_seconds=60)
+        self.write(8, 200)
+        peak = self.write(16, 32, lambda key: self.cache.put(key, bytes(101_000)), "huge")
+        logs = 1 if self.groups == "one" else self.partitions
+        self.assertLess(peak, BOUND + logs * 102_000)
+
+    def test_keys_can_grow_beside_others_that_are_spared(self):
+        tag = TAGS[0]
+        self.result(self.cache.put_many({f"{n}{tag}": bytes(200) for n in range(80)}))
+        for size in (5000, 99_000):
+            self.result(self.cache.put(f"a{tag}", bytes(size)))
+        for size in (20_000, 65_000):
+            self.result(self.cache.batch(Put(f"a{tag}", bytes(size)), Put(f"b{tag}", bytes(size))))
+
+    def test_an_empty_cache_beside_other_data_refuses_nothing(self):
+        self.result(self.client.put_many(dict.fromkeys(keys_of("other", range(400)), PAGE)))
+        self.cluster.run(2)
+        self.patch(evictor, "Overloaded", None)
+        self.write(16, 16, lambda key: self.cache.put(key, bytes(15_000)))
+
+    def test_a_lower_bound_applies_without_a_write(self):
         self.write(8, 180)
         self.cluster.limits = replace(self.limits, evictable_bytes_max=BOUND // 4)
         for number in (1, 2, 3):
             self.cluster.crash(number)
             self.cluster.start_node(number, groups=self.groups)
         self.cluster.run(5)
-        self.write(1, 30, name="later")
         self.assertLessEqual(self.cached_bytes(), BOUND // 4)
+        self.assertEqual(self.total("evictable_bytes"), self.cached_bytes())
 
 
 class SharedLogTests(DiskTests):
@@ -176,6 +199,35 @@ class MemoryTests(Scenes, DurableCase):
 
     def data_bytes(self, node):
         return 0
+
+
+class OnlyCopyTests(DurableCase):
+    size, copies = 3, 1
+
+    def test_a_node_that_replays_evictable_writes_starts(self):
+        """It leads at once, but its scans fail until it has tried to reach its peers."""
+
+        def scan(*arguments):
+            scans.append(None)
+            assert len(scans) < 200, "it repeats a scan without a pause"
+            return real(*arguments)
+
+        scans, real = [], evictor.Evictor._scan
+        keys = keys_of(PREFIX, range(40))
+        self.result(self.client.put_many(dict.fromkeys(keys, PAGE)))
+        self.cluster.crash(1)
+        self.patch(evictor.Evictor, "_scan", scan)
+        self.restart(1)
+        self.assertTrue(all(self.result(self.client.get_many(keys)).values()))
+
+
+class OptionTests(SynchronousTestCase):
+    def test_a_bound_without_its_unit(self):
+        self.assertRaises(ConfigurationError, Limits, evictable_bytes_max=256)
+
+    def test_a_bound_over_the_memory(self):
+        cluster = MemoryCluster(1, Limits(data_bytes_max=BOUND, evictable_bytes_max=BOUND))
+        self.assertRaises(ConfigurationError, cluster.start)
 
 
 class DefaultTests(DurableCase):
