@@ -1,8 +1,8 @@
 """Trims the partitions that a node leads, by ordinary deletes with versions.
 
 A leader proposes the deletes just before the write that needs their room. So no write waits for
-them, and the bound holds however many writes are in flight. Only a write for which no victim is
-known can be refused.
+them, and the bound holds however many writes are in flight. A write is refused only if the
+trims lag far behind, or while another value over the share has yet to be deleted.
 
 Nothing here is stored. A node that has seen no evictable key scans only the partitions that are
 larger than their share.
@@ -145,9 +145,9 @@ class Evictor:
         if inventory.needs_trim(growth):
             self._trim(tracked, growth, values)
         self._plan(tracked)
-        # No trim makes room for a value over the share, so a node takes one such write at a time.
+        # No trim makes room for a value over the share, so those take turns.
         is_oversized = any(inventory.sizes.is_oversized(*each) for each in values.items())
-        if inventory.must_refuse(growth, values) or (is_oversized and self._has_oversized()):
+        if inventory.must_refuse(growth, values) or (is_oversized and inventory.has_oversized):
             return Overloaded(
                 f"partition {number} is still evicting keys to make room: try again later"
             )
@@ -156,11 +156,10 @@ class Evictor:
             inventory.expect(key, value_bytes, index)
         return None
 
-    def _has_oversized(self) -> bool:
-        return any(each.inventory.has_oversized for each in self._tracked.values())
-
     def _forget_ended_writes(self, tracked: _Tracked) -> None:
-        applied_index, _ = self._partitions.indexes(tracked.number)
+        applied_index, last_index = self._partitions.indexes(tracked.number)
+        if applied_index == last_index:  # a write that expected the next index has been refused
+            applied_index += 1
         tracked.inventory.forget_expected(applied_index, tracked.machine.locks)
 
     def _all_bytes(self, machine: StateMachine) -> int:

@@ -7,9 +7,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import ConfigurationError
+from kvtwist.errors import ConfigurationError, Overloaded
 from kvtwist.node.eviction import evictor
 from kvtwist.node.limits import Limits
+from kvtwist.node.replication.log.proposals import Proposals
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster, replicas_of
 
@@ -156,8 +157,21 @@ class DiskTests(Scenes, DurableCase):
         self.client = self.cluster.client(timeout_seconds=60)
         self.write(8, 200)
         peak = self.write(16, 32, lambda key: self.cache.put(key, bytes(101_000)), "huge")
-        logs = 1 if self.groups == "one" else self.partitions
-        self.assertLess(peak, BOUND + logs * 102_000)
+        self.assertLess(peak, BOUND + self.partitions * 102_000)
+
+    def test_a_transaction_with_values_over_the_share_in_all_partitions(self):
+        puts = [Put(key, bytes(101_000)) for key in sorted(keys_of("huge", range(4)))]
+        self.result(self.cache.transaction(*puts))
+        self.cluster.run(2)
+        self.assertEqual((self.keys(), self.total("evicted_oversized_keys")), ({}, 4))
+
+    def test_a_write_that_the_log_has_refused_blocks_no_other(self):
+        self.result(self.cache.put("huge", ""))
+        self.cluster.run(2)
+        refusals, propose = [Overloaded("the log is long")], Proposals.propose
+        self.patch(Proposals, "propose", lambda *a: refusals.pop() if refusals else propose(*a))
+        self.result(self.cache.put("huge", bytes(101_000)))
+        self.assertEqual(refusals, [])
 
     def test_keys_can_grow_beside_others_that_are_spared(self):
         tag = TAGS[0]
