@@ -1,7 +1,6 @@
 """What ``kvcli queue work`` makes of its arguments. ``tests/processes`` runs the command."""
 
 import logging
-import logging
 import os
 import re
 import signal
@@ -27,28 +26,6 @@ from tests.manual import block
 
 async def handle_async(job):
     pass
-
-
-class LoggingTests(SynchronousTestCase):
-    def levels(self, level, own=logging.NOTSET, has_handler=False):
-        """Return the effective levels of another library and of kvtwist."""
-        root, ours = logging.getLogger(), logging.getLogger("kvtwist")
-        for logger, first in ((root, logging.WARNING), (ours, own)):
-            self.addCleanup(logger.setLevel, logger.level)
-            self.patch(logger, "handlers", [logging.NullHandler()] if has_handler else [])
-            logger.setLevel(first)
-        process.configure_logging(level)
-        return logging.getLogger("some_library").getEffectiveLevel(), ours.getEffectiveLevel()
-
-    def test_the_default(self):
-        self.assertEqual(self.levels(None), (logging.INFO, logging.INFO))
-        self.assertEqual(self.levels(None, has_handler=True), (logging.WARNING, logging.INFO))
-
-    def test_a_level_is_for_other_libraries(self):
-        self.assertEqual(self.levels("Warning"), (logging.WARNING, logging.INFO))
-        self.assertEqual(self.levels("debug"), (logging.DEBUG, logging.INFO))
-        self.assertEqual(self.levels("error", has_handler=True), (logging.ERROR, logging.INFO))
-        self.assertEqual(self.levels("info", own=logging.ERROR), (logging.INFO, logging.ERROR))
 
 
 class LoggingTests(SynchronousTestCase):
@@ -111,23 +88,6 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(second.options.concurrency, 2)
         policy = {"attempts_max": inf, "pauses_seconds": (0, 60), "strict_attempts": True}
         self.assertEqual(first.policy, policy)
-
-    def test_jitter(self):
-        for text in ("0.5", "0"):
-            (consumer,), _ = self.plan(f"billing:plain q --jitter {text}")
-            self.assertEqual(consumer.policy, {"jitter": float(text)})
-        for text in ("5s", "-1", "2", "nan"):
-            self.assert_refused(f"billing:plain q --jitter={text}", "--jitter is a fraction")
-
-    def test_log_level(self):
-        self.assert_refused("billing:plain q --log-level loud", "'loud' is not one of")
-        self.plan("billing:plain q")
-        process.configure_logging.assert_called_with(None)
-        for child in ("", "a child"):
-            self.patch(command_line, "CHILD", child)
-            for level in process.LOG_LEVELS:
-                self.plan(f"billing:plain q --log-level {level.title()}")
-                process.configure_logging.assert_called_with(level)
 
     def test_jitter(self):
         for text in ("0.5", "0"):

@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import ConfigurationError, Overloaded
-from kvtwist.node.eviction import evictor
+from kvtwist.errors import ConfigurationError, NotLeader, Overloaded
+from kvtwist.node.eviction import durable, evictor
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication.log.proposals import Proposals
 from tests.cluster import MemoryCluster
@@ -215,24 +215,26 @@ class MemoryTests(Scenes, DurableCase):
         return 0
 
 
-class OnlyCopyTests(DurableCase):
-    size, copies = 3, 1
+class FailingScanTests(DurableCase):
+    def test_a_scan_that_fails_at_once_is_repeated_only_later(self):
+        """As at a node that leads, but is still starting. Only its reactor can end that state."""
 
-    def test_a_node_that_replays_evictable_writes_starts(self):
-        """It leads at once, but its scans fail until it has tried to reach its peers."""
-
-        def scan(*arguments):
+        def when_saved(*arguments):
             scans.append(None)
-            assert len(scans) < 200, "it repeats a scan without a pause"
+            if len(scans) < 3:
+                raise NotLeader("the node is starting")
             return real(*arguments)
 
-        scans, real = [], evictor.Evictor._scan
-        keys = keys_of(PREFIX, range(40))
-        self.result(self.client.put_many(dict.fromkeys(keys, PAGE)))
-        self.cluster.crash(1)
-        self.patch(evictor.Evictor, "_scan", scan)
-        self.restart(1)
-        self.assertTrue(all(self.result(self.client.get_many(keys)).values()))
+        scans, real = [], durable._Replicas.when_saved
+        self.patch(durable._Replicas, "when_saved", when_saved)
+        self.patch(evictor.Evictor, "tick", lambda _: None)
+        self.result(self.client.put(f"{PREFIX}key", PAGE))
+        self.cluster.run(2)
+        self.assertIn(len(scans), (1, 2))  # for the write's proposal, and for its change
+        self.result(self.client.put(f"{PREFIX}key", PAGE))
+        self.cluster.run(1)
+        status = self.result(self.client.status(self.cluster.addresses[0]))
+        self.assertGreater(status["evictable_bytes"], len(PAGE))
 
 
 class OptionTests(SynchronousTestCase):
