@@ -106,7 +106,7 @@ class Limits:
                 f"value_bytes_max={self.value_bytes_max} does not work: clients read values of up "
                 f"to {VALUE_BYTES_MAX_MAX} bytes"
             )
-        if 0 < self.evictable_bytes_max <= 1024:
+        if 0 < self.evictable_bytes_max < 1000:
             raise ConfigurationError(
                 f"evictable_bytes_max={self.evictable_bytes_max} does not work: that is in bytes, "
                 "and leaves room for no key. Write a unit, as in 256MiB"

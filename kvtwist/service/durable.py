@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from typing import Final
 
 from twisted.internet.defer import Deferred
 
@@ -41,8 +40,6 @@ from kvtwist.service.shared import Environment, Shared, Starter
 from kvtwist.storage.directory import DataDirectory, RolledBack
 from kvtwist.storage.opening import OpenStorage
 from kvtwist.wire import commands
-
-EVICTION_TICKS: Final = 20
 
 
 def assemble(
@@ -129,6 +126,7 @@ def assemble(
         spread_bytes=limits.shared_log_bytes_max,
     )
     readiness = Readiness(config.name, host)
+    host.on_tick = controller.tick
     if config.http is not None:  # nothing else shows it
         host.after_tick = readiness.tick
     liveness.send = controller.send_swim
@@ -143,13 +141,6 @@ def assemble(
     holds = Holds(reactor, partitions, coordinator.ages)
     backups = BackupServer(reactor, router, partitions, limits.backups_max, seconds)
     store.on_full(backups.stop)
-
-    def tick(number: int) -> None:
-        controller.tick(number)
-        if not number % EVICTION_TICKS:
-            evictor.tick()
-
-    host.on_tick = tick
 
     def stop_data(why: KvtwistError) -> Deferred[None]:
         controller.stop()

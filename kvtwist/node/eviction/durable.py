@@ -65,7 +65,7 @@ def durable_evictor(
         )
     led = _Replicas(host, partitions, store)
     evictor = Evictor(reactor, led, host.history, bytes_max or default_bytes, RECORD_BYTES)
-    host.before_write = before_write
+    host.before_write, host.on_second = before_write, evictor.tick
     return evictor
 
 

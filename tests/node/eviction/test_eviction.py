@@ -13,6 +13,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.replication.log.proposals import Proposals
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster, replicas_of
+from tests.inside import partitions_of
 
 PREFIX = "kvtwist-evictable:"
 BOUND = 400_000
@@ -227,7 +228,7 @@ class FailingScanTests(DurableCase):
 
         scans, real = [], durable._Replicas.when_saved
         self.patch(durable._Replicas, "when_saved", when_saved)
-        self.patch(evictor.Evictor, "tick", lambda _: None)
+        partitions_of(self.cluster.nodes[1])._host.on_second = lambda: None
         self.result(self.client.put(f"{PREFIX}key", PAGE))
         self.cluster.run(2)
         self.assertIn(len(scans), (1, 2))  # for the write's proposal, and for its change
