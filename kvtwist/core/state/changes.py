@@ -120,7 +120,7 @@ class ChangeHistory:
     def note(self, revision: int, kind: int, key: bytes, value: bytes) -> None:
         """The partition has applied a change."""
         node, value_bytes = self._node, len(value)
-        if key.startswith(EVICTABLE_PREFIX):
+        if key.startswith(EVICTABLE_PREFIX) and node.on_evictable is not None:
             node.on_evictable(self._partition, revision, key, value_bytes if kind == PUT else None)
         if kind != PUT:
             self._removals.note(revision, key)
@@ -242,7 +242,7 @@ class NodeHistory:
         self.room_bytes = self.bytes_max // STEPS
         self.on_change: Callable[[int, int, bytes], None] | None = None
         self.on_checkpoint: Callable[[], None] | None = None
-        self.on_evictable: Callable[[int, int, bytes, int | None], None] = lambda *_: None
+        self.on_evictable: Callable[[int, int, bytes, int | None], None] | None = None
 
     @property
     def size_bytes(self) -> int:
