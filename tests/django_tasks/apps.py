@@ -17,7 +17,9 @@ def finished(task_result, **_):
         connection.ensure_connection()
         errors = [each.exception_class.__name__ for each in task_result.errors]
         names = task_result.id, task_result.task.module_path, task_result.status
-        print("finished:", *names, *errors, sys.exc_info()[0].__name__, flush=True)
+        words = "finished:", *names, *errors, sys.exc_info()[0].__name__
+        # One write: `print` makes one for each word, between which another thread can write.
+        os.write(sys.stdout.fileno(), f"{' '.join(words)}\n".encode())
         if os.environ.get("RECEIVER_HANGS"):
             threading.Event().wait()
 
