@@ -103,6 +103,8 @@ def builds(options: argparse.Namespace) -> dict[str, tuple[str, bool]]:
     found = {"kvtwist": (sys.executable, False)}
     if options.compiled:
         found["compiled"] = options.compiled, False
+    if options.beside:
+        found["beside"] = options.beside, False
     if options.tls:
         found["kvtwist, TLS"] = sys.executable, True
     return found
@@ -245,6 +247,8 @@ def main() -> None:
     options, about = parse_options(), facts("go", "etcd")
     if options.compiled:
         about += f"\ncompiled: {software(options.compiled)}"
+    if options.beside:
+        about += f"\nbeside: {software(options.beside)}"
     if options.pauses:
         with script():
             print(*pauses(options), about, sep="\n")
@@ -286,6 +290,7 @@ def parse_options() -> argparse.Namespace:
     mode.add_argument("--layouts", action="store_true", help="three clusters for each build")
     mode.add_argument("--pauses", action="store_true", help="only switches of the layout")
     add("--compiled", type=interpreter, metavar="PYTHON", help="also measure its kvtwist")
+    add("--beside", type=interpreter, metavar="PYTHON", help="the same, for an earlier release")
     add("--tls", action="store_true", help="also measure kvtwist with mutual TLS")
     add("--leaders", metavar="PLACE", help="the cluster setting, such as node:node-1")
     flag = "for each node, such as --node-option=--partitions=1"

@@ -13,13 +13,13 @@ of its own in each process, also after a fork.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Any, Self, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import checked_bytes
-from kvtwist.blocking import calls, direct_gets
+from kvtwist.blocking import calls, direct_gets, recent_reads
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.log import thread_log
@@ -57,10 +57,11 @@ from kvtwist.client import Client as TwistedClient
 from kvtwist.client import Scan as TwistedScan
 from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
+from kvtwist.client.json_values import from_json
 from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.transaction_types import BlockingTransaction
-from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.errors import KvtwistError
+from kvtwist.kv.kv import KeyOrText, unique_keys
 from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX
@@ -197,6 +198,8 @@ class Watch(Iterator[Change]):
 
 
 _get_on_io_thread = blocked(TwistedClient.get)
+_get_json_on_io_thread = blocked(TwistedClient.get_json)
+_get_many_on_io_thread = blocked(TwistedClient.get_many)
 
 
 class Client(LoopClient, _view.HasTypedViews):
@@ -253,29 +256,12 @@ class Client(LoopClient, _view.HasTypedViews):
         """
         if (self._consistency if consistency is None else consistency) != "recent":
             return _get_on_io_thread(self, key, consistency=consistency)
-        return self._get_recent(
-            key, lambda view: _get_on_io_thread(view, key, consistency="recent")
-        )
-
-    def _get_recent(
-        self, key: bytes | str, fallback: Callable[[Self], Record | None]
-    ) -> Record | None:
-        """Make a ``recent`` get on this thread, or call *fallback* with a view that has the rest
-        of the time. The I/O thread does all that hooks and tests must see."""
-        made, seconds = (self._origin or self)._made, self._timeout_seconds
-        is_unobserved = self._on_call is None and (self._origin or self)._last_redirect is None
-        if not (
-            made and is_unobserved and self._redirect() is None and calls.worker.is_usable_here
-        ):
-            return fallback(self)
-        if made.is_inherited or seconds < direct_gets.TIMEOUT_SECONDS_MIN:
-            return fallback(self)
-        began = real_seconds()
-        if answered := direct_gets.get(made._kv, self._own_prefix + checked_bytes("key", key)):
-            return answered.record
-        spent_seconds = round(real_seconds() - began, 2)  # errors show the timeout
-        return fallback(
-            self.with_timeout(max(0.01, seconds - spent_seconds)) if spent_seconds else self
+        return recent_reads.read(
+            self,
+            "get",
+            self._own_prefix + checked_bytes("key", key),
+            direct_gets.get,
+            lambda kv: _get_on_io_thread(kv, key, consistency="recent"),
         )
 
     put = blocked(TwistedClient.put)
@@ -312,10 +298,44 @@ class Client(LoopClient, _view.HasTypedViews):
     """
     update = blocked(TwistedClient.update)
     update_many = blocked(TwistedClient.update_many)
-    get_json = blocked(TwistedClient.get_json)
+
+    @described(TwistedClient.get_json)
+    def get_json(
+        self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
+    ) -> Any:
+        """Return the value of `key` decoded as JSON, or `default` if the key does not exist.
+
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
+        :raises ValueError: if the value is not JSON.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        if (self._consistency if consistency is None else consistency) != "recent":
+            return _get_json_on_io_thread(self, key, default, consistency=consistency)
+        record = Client.get(self, key, consistency="recent")  # not that of a subclass
+        return default if record is None else from_json(key, record.value)
+
     put_json = blocked(TwistedClient.put_json)
     update_json = blocked(TwistedClient.update_json)
-    get_many = blocked(TwistedClient.get_many)
+
+    @described(TwistedClient.get_many)
+    def get_many(
+        self, keys: Iterable[KeyOrText], *, consistency: Consistency | None = None
+    ) -> dict[KeyOrText, Record | None]:
+        """Return a dictionary with the `Record` of each key, or ``None`` if it does not exist.
+
+        The dictionary has the `keys` as you passed them. The read is not atomic.
+
+        :param consistency: ``"linearizable"``, ``"recent"`` or ``"stale"``, or else the client's.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        if (self._consistency if consistency is None else consistency) != "recent":
+            return _get_many_on_io_thread(self, keys, consistency=consistency)
+        names = unique_keys("get", keys)
+        return recent_reads.get_many(
+            self, names, lambda kv: _get_many_on_io_thread(kv, names, consistency="recent")
+        )
+
     put_many = blocked(TwistedClient.put_many)
     delete_many = blocked(TwistedClient.delete_many)
     delete_prefix = blocked(TwistedClient.delete_prefix)

@@ -1,11 +1,11 @@
-"""Makes the first attempt of a ``recent`` get on the caller's thread, over a socket of its own.
+"""Makes the first attempt of a ``recent`` read on the caller's thread, over a socket of its own.
 
 That saves two changes of thread. Each connection of the I/O thread can have one such socket, to the
 same process. A caller takes it, and puts it back only after a whole answer. So an exception from a
-signal handler costs a socket, and nothing else. After any surprise the I/O thread does the get.
+signal handler costs a socket, and nothing else. After any surprise the I/O thread does the read.
 
 A caller only reads the objects of the I/O thread. What it finds may be outdated, but then the node
-forwards the get or refuses it.
+forwards the read or refuses it.
 """
 
 from __future__ import annotations
@@ -14,21 +14,23 @@ import _thread
 import select
 import socket
 import ssl
+from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, TypeAlias
 
-from kvtwist.api.records import Record
 from kvtwist.blocking.direct_socket import DirectSocket, dial, new_tag
 from kvtwist.concurrency.real_clock import real_seconds
+from kvtwist.core.ring import partition_of
 from kvtwist.forks import after_fork
 from kvtwist.kv.kv import KV
-from kvtwist.kv.results import result_of
+from kvtwist.kv.results import found_record, records_by_name
+from kvtwist.kv.sending.plain_reads import one_leader, partition_of_fewest
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.runner import ATTEMPT_MS
-from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.codecs.fast_codec import GET, write_request
-from kvtwist.wire.commands import RECENT, Get
+from kvtwist.wire.commands import RECENT, Get, GetMany
 from kvtwist.wire.connection.connection import Connection
 
 ANSWER_SECONDS: Final = 0.1
@@ -42,14 +44,14 @@ DIAL_SECONDS: Final = 2.0
 REDIAL_SECONDS: Final = 5.0
 REFUSED_REDIAL_SECONDS: Final = 60.0
 """After a dial has failed. The node may be at its limit of connections."""
+AVOID_SECONDS: Final = 60.0
+"""After a late or partial answer, `get_many` leaves the socket to single gets for so long. Large
+values would otherwise be read twice in each call, or cost the socket again and again."""
 IDLE_SECONDS: Final = 15.0
 """A socket is closed if it was not used between two checks that are so far apart."""
 
-
-class Answered(NamedTuple):
-    """The result of a get that needed no other thread."""
-
-    record: Record | None
+Answered: TypeAlias = tuple[Any, int, Route]
+"""The result of a read that needed no other thread, and its partition and node for ``on_call``."""
 
 
 def get(kv: KV, key: bytes) -> Answered | None:
@@ -57,33 +59,66 @@ def get(kv: KV, key: bytes) -> Answered | None:
 
     It takes at most `ANSWER_SECONDS`, and returns ``None`` if the I/O thread must do the get.
     """
-    leaders = kv.runner.leaders
-    if not leaders.partitions or socket.socket.__module__ != "socket":  # as with gevent
+    if not (partitions := kv.runner.leaders.partitions):
         return None
-    route = leaders.locate(key).route
+    partition = partitions[partition_of(key, len(partitions))]
+    if (slot := _slot_of(kv, route := partition.route)) is None:
+        return None
+    arguments = {"key": key, "timeout_ms": ATTEMPT_MS, "consistency": RECENT}
+    request = write_request(GET, tag := new_tag(), arguments)
+    if request is None or (answer := slot.exchange(Get, tag, request)) is None:
+        return None
+    if answer["leader"]:
+        _set_leader(kv, key, answer["leader"])
+    if (answer["value"] is None) != (not answer["version"]):
+        return None  # no correct node answers so, and the I/O thread reports that
+    return found_record(arguments, answer), partition.number, route
+
+
+def get_many(kv: KV, names: Sequence[Any], keys: Sequence[bytes]) -> Answered | None:
+    """Do as `get` does for a few *keys* at one leader. The result has their *names*."""
+    if (found := one_leader(kv.runner.leaders, keys)) is None:
+        return None
+    route, numbers = found
+    if (slot := _slot_of(kv, route)) is None or real_seconds() < slot.avoided_until:
+        return None
+    arguments = {"keys": keys, "timeout_ms": ATTEMPT_MS, "consistency": RECENT}
+    request = bytes(codec_of(GetMany).request(tag := new_tag(), arguments))
+    answer = slot.exchange(GetMany, tag, request)
+    if answer is None and slot.socket is not None:  # another thread has it
+        return None
+    if answer is None or (records := records_by_name(names, answer)) is None:
+        slot.avoided_until = real_seconds() + AVOID_SECONDS
+        return None
+    for key, leader in zip(keys, answer["answered_by"] or (), strict=False):
+        if leader:
+            _set_leader(kv, key, leader.decode(errors="replace"))
+    return records, partition_of_fewest(numbers), route
+
+
+def _slot_of(kv: KV, route: Route) -> _Slot | None:
+    """Return the slot of *route*, if it has a socket that a caller should use now.
+
+    A read that finds none counts towards the next dial.
+    """
+    if socket.socket.__module__ != "socket":  # as with gevent
+        return None
     connection = route.connection
-    if connection is None or route.link.silence.is_noted or not _is_idle(connection):
+    if connection is None or route.link.silence.is_noted:
+        return None
+    # Beside other calls, a read is cheaper on the I/O thread, and needs its congestion control.
+    if (calls := connection.calls_in_flight).has_prompt_calls or calls.is_peer_busy:
         return None
     slot = _slots.get(connection)
     if slot is None or slot.socket is None:
         if slot is None or real_seconds() >= slot.next_dial_at:
             kv.reactor.loop.call_soon_threadsafe(_note_get, kv, route)
         return None
-    arguments = {"key": key, "timeout_ms": ATTEMPT_MS, "consistency": RECENT}
-    request = write_request(GET, tag := new_tag(), arguments)
-    if request is None or (answer := slot.exchange(tag, request)) is None:
-        return None
-    if answer["leader"]:
-        kv.reactor.loop.call_soon_threadsafe(kv.runner.set_leader, key, answer["leader"], False)
-    if (answer["value"] is None) != (not answer["version"]):
-        return None  # no correct node answers so, and the I/O thread reports that
-    return Answered(result_of(Get, arguments, answer))
+    return slot
 
 
-def _is_idle(connection: Connection) -> bool:
-    """Beside other calls, a get is cheaper on the I/O thread, and needs its congestion control."""
-    calls = connection.calls_in_flight
-    return not calls.has_prompt_calls and not calls.is_peer_busy
+def _set_leader(kv: KV, key: bytes, name: str) -> None:
+    kv.reactor.loop.call_soon_threadsafe(kv.runner.set_leader, key, name, False)
 
 
 class _Slot:
@@ -91,24 +126,25 @@ class _Slot:
 
     :ivar socket: also while a caller has it; ``None`` if there is none.
     :ivar free: has the socket while no caller does. Taking an item from a list needs no lock.
+    :ivar avoided_until: by `get_many`.
     """
 
     def __init__(self) -> None:
         self.socket: DirectSocket | None = None
         self.free: list[DirectSocket] = []
         self.gets = 0
-        self.next_dial_at = 0.0
+        self.next_dial_at = self.avoided_until = 0.0
         self.was_used = self.has_ended = False
         self.idle_check: Any = None
 
-    def exchange(self, tag: bytes, request: bytes) -> Values | None:
+    def exchange(self, command: Any, tag: bytes, request: bytes) -> Values | None:
         try:
             taken = self.free.pop()
         except IndexError:
             return None
         answer = None
         try:
-            answer = taken.exchange(Get, tag, request, ANSWER_SECONDS)
+            answer = taken.exchange(command, tag, request, ANSWER_SECONDS)
         finally:
             if answer is None:
                 self._discard(taken)

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from kvtwist.blocking import calls
 from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.forks import after_fork, notice_fork
 from kvtwist.kv.log import StandardLog, write_record
@@ -46,6 +47,7 @@ class _Handlers:
             return
         notice_fork()
         if self._added and threading.get_ident() not in (self._number, self._writer):
+            calls.worker.catch_up(FLUSH_SECONDS)  # a recent read does not wait for its report
             with self._progress:
                 self._progress.wait_for(lambda: self._handled == self._added, FLUSH_SECONDS)
 

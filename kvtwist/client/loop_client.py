@@ -75,6 +75,7 @@ class LoopClient:
         self._consistency: Consistency = consistency
         self._timeout_seconds = checked_timeout(timeout_seconds)
         self._limit_seconds = inf  # of `with_timeout`
+        self._spent_seconds = 0.0  # by a failed attempt on the caller's thread
         self._own_prefix = b""
         if on_call is not None:
             checked_function("on_call", on_call)
@@ -149,7 +150,7 @@ class LoopClient:
         if self._origin is None and redirect is None:
             return client
         kv = client._kv.view(self._prefix, self._timeout_seconds)
-        kv.limit_seconds = self._limit_seconds
+        kv.limit_seconds, kv.spent_seconds = self._limit_seconds, self._spent_seconds
         return client._with(kv)
 
     def _connected(self, redirect: redirects.Redirect | None) -> Client:

@@ -10,7 +10,7 @@ outage, although its probe has succeeded, is *held down* for a growing time. If 
 lately, all are.
 
 All this runs on the client's thread, so it needs no lock. Only while there is no outage, a recent
-get may be answered before it gets there.
+read may be answered before it gets there.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import Deferred
 
 from kvtwist import blocking
+from kvtwist.blocking import direct_gets, recent_reads
 from kvtwist.blocking.calls import blocked
 from kvtwist.client import Client, Consistency, Record
 from kvtwist.client.client_state import UNKNOWN_PARTITION
@@ -227,15 +228,23 @@ class CircuitBreaker:
             return breaker._call([key], False, lambda kv, _: kv.get(key, consistency=consistency))
 
         if consistency == "recent" and not _outages:
-            return self._kv._get_recent(key, guarded_get)
+            whole = self._kv._own_prefix + key
+            return recent_reads.read(self._kv, "get", whole, direct_gets.get, guarded_get)
         return guarded_get(self._kv)
 
     def get_many(
         self, keys: Iterable[bytes], *, consistency: Consistency | None = None
     ) -> dict[bytes, Record | None]:
-        return self._call(
-            [*keys], False, lambda kv, some: kv.get_many(some, consistency=consistency)
-        )
+        unique = [*dict.fromkeys(keys)]
+
+        def guarded_get_many(client: blocking.Client) -> dict[bytes, Record | None]:
+            return CircuitBreaker(client, self._namespace)._call(
+                unique, False, lambda kv, some: kv.get_many(some, consistency=consistency)
+            )
+
+        if consistency == "recent" and not _outages:
+            return recent_reads.get_many(self._kv, unique, guarded_get_many)
+        return guarded_get_many(self._kv)
 
     def put(self, key: bytes, value: bytes, *, ttl_seconds: float | None) -> int:
         return self._call([key], True, lambda kv, _: kv.put(key, value, ttl_seconds=ttl_seconds))

@@ -59,7 +59,7 @@ from kvtwist.kv.cursor import Position, read_cursor
 from kvtwist.kv.prefixes import stripped
 from kvtwist.kv.ranges import count_keys
 from kvtwist.kv.scan import Scan, ScanArguments, checked_scan, scan
-from kvtwist.kv.sending.bulk_request import BulkRequest
+from kvtwist.kv.sending.bulk_request import BulkRequest, PlainGetMany
 from kvtwist.kv.sending.cluster_clock import Bounds, ClockReader
 from kvtwist.kv.sending.links import Links
 from kvtwist.kv.sending.retries import GRACE_SECONDS
@@ -235,7 +235,7 @@ class KV(View):
         ttl_seconds: Duration | None,
         guard: Guard | None,
     ) -> Deferred[dict[KeyOrText, bytes | None]]:
-        given = {key: checked_bytes("key", key) for key in _unique_keys("update", keys)}
+        given = {key: checked_bytes("key", key) for key in unique_keys("update", keys)}
         trace = self.trace("update_many", self.prefix + next(iter(given.values()), b""))
         return self.updates.update(
             UpdateMany(self.detached(), trace, ttl_seconds, guard, given, function)
@@ -244,14 +244,17 @@ class KV(View):
     def get_many(
         self, keys: Iterable[KeyOrText], consistency: int | None = None
     ) -> Deferred[dict[KeyOrText, Record | None]]:
-        names, common = _unique_keys("get", keys), {"consistency": consistency}
-        return self._bulk("get_many", commands.GetMany, names, (self._all_whole(names),), common)
+        names, common = unique_keys("get", keys), {"consistency": consistency}
+        whole = whole_keys(self.prefix, names)
+        trace = self.trace("get_many", whole[0] if whole else b"")
+        read = PlainGetMany(self.runner, trace, whole, self.timeout_seconds)
+        return read.start(names, common).addBoth(trace.finish)
 
     def put_many(
         self, mapping: Mapping[KeyOrText, bytes | str], ttl_seconds: Duration | None = None
     ) -> Deferred[dict[KeyOrText, int]]:
         names = list(mapping)
-        columns = self._all_whole(names), _all_bytes("value", [*mapping.values()])
+        columns = whole_keys(self.prefix, names), _all_bytes("value", [*mapping.values()])
         if error := self.refusal(columns[0], ttl_ms := checked_ttl(ttl_seconds)):
             return fail(error).addBoth(self.trace("put_many", columns[0][0]).finish)
         return self._bulk("put_many", commands.PutMany, names, columns, {"ttl_ms": ttl_ms})
@@ -261,12 +264,14 @@ class KV(View):
 
         A key whose leader runs release 0.4.0 or an earlier one fails with `UnknownCommand`.
         """
-        columns = self._all_whole([*values]), [*values.values()]
+        columns = whole_keys(self.prefix, [*values]), [*values.values()]
         return self._bulk("add_many", commands.AddMany, [*values], columns, {"version": 0})
 
     def delete_many(self, keys: Iterable[KeyOrText]) -> Deferred[dict[KeyOrText, bool]]:
-        names = _unique_keys("delete", keys)
-        return self._bulk("delete_many", commands.DeleteMany, names, (self._all_whole(names),), {})
+        names = unique_keys("delete", keys)
+        return self._bulk(
+            "delete_many", commands.DeleteMany, names, (whole_keys(self.prefix, names),), {}
+        )
 
     def count(self, prefix: bytes | str, **options: Any) -> Deferred[int]:
         """Count the keys of a `scan` with the same arguments."""
@@ -386,10 +391,6 @@ class KV(View):
     def _whole(self, key: bytes | str) -> bytes:
         return self.prefix + checked_bytes("key", key)
 
-    def _all_whole(self, keys: Sequence[bytes | str]) -> Sequence[bytes]:
-        prefix, given = self.prefix, _all_bytes("key", keys)
-        return [prefix + each for each in given] if prefix else given
-
     def _request(self, name: str, command: type[amp.Command], arguments: Values) -> Deferred[Any]:
         """Send a command for one key, as the call *name*."""
         trace = self.trace(name, arguments["key"])
@@ -431,7 +432,7 @@ class KV(View):
     def _read_atomically(
         self, name: str, method: Callable[..., Any], keys: Iterable[bytes | str]
     ) -> Deferred[Any]:
-        whole = self._all_whole(_key_list(keys))
+        whole = whole_keys(self.prefix, _key_list(keys))
         trace = self.trace(name, whole[0] if whole else b"")
         reading = method(AtomicRead(self.runner, self.random, trace), whole, self.timeout_seconds)
         return stripped(self.prefix, trace.run(reading))
@@ -467,7 +468,7 @@ def none_if_exists(adding: Deferred[Any]) -> Deferred[int | None]:
     return adding.addErrback(lambda failure: failure.trap(VersionMismatch) and None)
 
 
-def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
+def unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
     if isinstance(keys, (str, bytes)):
         raise TypeError(f"{method}_many needs several keys: use {method} for one key")
     listed = checked_list("keys", keys)
@@ -477,6 +478,12 @@ def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
         raise TypeError(f"a key is bytes or str: {error}") from None
 
 
+def whole_keys(prefix: bytes, keys: Sequence[bytes | str]) -> Sequence[bytes]:
+    """Return *keys* as bytes, each after *prefix*."""
+    given = _all_bytes("key", keys)
+    return [prefix + each for each in given] if prefix else given
+
+
 def _key_list(keys: Iterable[bytes | str]) -> list[bytes]:
     if isinstance(keys, (str, bytes)):
         raise TypeError("keys is a list or an iterable of keys, not one key")
@@ -484,6 +491,9 @@ def _key_list(keys: Iterable[bytes | str]) -> list[bytes]:
 
 
 def _all_bytes(what: str, values: Sequence[bytes | str]) -> Sequence[bytes]:
-    if {*map(type, values)} <= {bytes}:
+    kinds = {*map(type, values)}
+    if kinds <= {bytes}:
         return cast("Sequence[bytes]", values)
+    if kinds == {str} and all(map(str.isascii, texts := cast("Sequence[str]", values))):
+        return [*map(str.encode, texts)]  # that cannot fail
     return [checked_bytes(what, value) for value in values]

@@ -55,8 +55,8 @@ def result_of(command: Any, arguments: Values, answer: Values) -> Any:
     return _RESULTS[command.outcome](arguments, answer)
 
 
-def _found(_: Values, answer: Values) -> Record | None:
-    """The record, or ``None`` if the key does not exist.
+def found_record(_: Values, answer: Values) -> Record | None:
+    """The record in an answer to `commands.Get`, or ``None`` if the key does not exist.
 
     :raises OutcomeUnknown: when only one of the two is missing. No correct node answers so.
     """
@@ -182,7 +182,7 @@ def _opened(_: Values, answer: Values) -> Values:
 
 
 _RESULTS: Mapping[Shape, Callable[[Values, Values], Any]] = {
-    FOUND: _found,
+    FOUND: found_record,
     CHANGED: _changed,
     COUNTED: _counted,
     CONDITIONAL: _conditional,
@@ -205,6 +205,15 @@ def records(answer: Values) -> list[Record | None]:
         None if value is None else Record(value, version, ttl_ms / 1000 if ttl_ms else None)
         for value, version, ttl_ms in zip(values, versions, ttls, strict=True)
     ]
+
+
+def records_by_name(names: Sequence[Any], answer: Values) -> dict[Any, Record | None] | None:
+    """Return the results in an answer to `commands.GetMany`, unless one of them is missing."""
+    values, ttls = answer["values"], answer["ttls"]
+    counts = {len(values), len(answer["versions"]), len(values if ttls is None else ttls)}
+    if answer["errors"] is not None or counts != {len(names)}:
+        return None
+    return dict(zip(names, records(answer), strict=True))
 
 
 def versions(answer: Values) -> Sequence[int]:

@@ -27,6 +27,7 @@ class View:
 
     :ivar prefix: comes before each key. A key with it is *whole*.
     :ivar limit_seconds: the timeout if the program has set it by ``with_timeout``, or infinite.
+    :ivar spent_seconds: how long the next call of this view has taken already, on another thread.
     :ivar origin: the first view, whose life keeps the connections open; ``None`` in that view.
     :ivar seconds: the `kvtwist.wire.clock.lease_clock`.
     :ivar protected: the whole keys of the client's locks, each with the function that gives it up.
@@ -39,6 +40,7 @@ class View:
         self.prefix = b""
         self.timeout_seconds = timeout_seconds
         self.limit_seconds = inf
+        self.spent_seconds = 0.0
         self.origin: View | None = None
         self.reactor = reactor
         self.random = random
@@ -86,7 +88,11 @@ class View:
 
     def trace(self, operation: str, whole_key: bytes) -> Trace:
         """Begin the trace of a call."""
-        return Trace(self.runner.leaders, operation, whole_key, self)
+        trace = Trace(self.runner.leaders, operation, whole_key, self)
+        if self.spent_seconds:
+            trace.backdate(self.spent_seconds)
+            self.spent_seconds = 0.0
+        return trace
 
     def refusal(
         self, whole_keys: Collection[bytes], ttl_ms: int | None, fence_key: object = None

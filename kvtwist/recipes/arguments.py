@@ -21,11 +21,12 @@ TTL_SECONDS_MIN: Final = 1.0
 
 
 def checked_lease(ttl_seconds: Duration | None, what: str) -> float:
-    if ttl_seconds is None or checked_seconds("ttl_seconds", ttl_seconds) < TTL_SECONDS_MIN:
+    seconds = 0.0 if ttl_seconds is None else checked_seconds("ttl_seconds", ttl_seconds)
+    if seconds < TTL_SECONDS_MIN:
         raise ValueError(f"a {what} has a time to live of {TTL_SECONDS_MIN:g} second or more")
-    if checked_seconds("ttl_seconds", ttl_seconds) > TTL_SECONDS_MAX:
+    if seconds > TTL_SECONDS_MAX:
         raise ValueError(f"a {what} has a time to live of at most {TTL_SECONDS_MAX:,} seconds")
-    return checked_seconds("ttl_seconds", ttl_seconds)
+    return seconds
 
 
 def checked_wait(wait_seconds: Duration | None) -> float:

@@ -30,6 +30,7 @@ from kvtwist.api.records import Record
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, VersionMismatch
 from kvtwist.kv.kv import KV
+from kvtwist.recipes.acquisition import unique_name
 from kvtwist.recipes.outages import (
     pause_up_to,
 )
@@ -60,21 +61,14 @@ _Result = TypeVar("_Result")
 class Claim:
     """One waiter's part in the claim of a lock.
 
-    :param name: unique for this waiter.
     :param ttl_seconds: of the lock.
     """
 
-    def __init__(
-        self,
-        kv: KV,
-        lock_key: bytes,
-        name: bytes,
-        ttl_seconds: float,
-    ) -> None:
+    def __init__(self, kv: KV, lock_key: bytes, ttl_seconds: float) -> None:
         self._kv = kv
         self._reactor = kv.reactor
         self._key = lock_key + SUFFIX
-        self._name = name
+        self._name: bytes | None = None  # made only by `join`, since most locks are free
         self._ttl_seconds = min(ttl_seconds, TTL_SECONDS_MAX)
         self._version = 0
         self._joined = self._looked = 0.0
@@ -102,6 +96,7 @@ class Claim:
     def join(self, ticket: int) -> None:
         """Begin to compete for the claim. Later calls change nothing."""
         if self._running is None:
+            self._name = unique_name()
             self._joined = self._looked = self._kv.seconds()
             self._running = Deferred.fromCoroutine(self._run(ticket))
 

@@ -82,10 +82,11 @@ class Lock(Acquisition[HeldLock]):
         on_lost: Callable[[], object] | None = None,
     ) -> None:
         self._key = checked_bytes("key", key)
-        super().__init__(f"lock({quoted(self._key)})")
+        name = quoted(self._key)
+        super().__init__(f"lock({name})")
         self._kv = kv
         self._seconds = kv.seconds
-        self._what = f"the lock {quoted(self._key)}"
+        self._what = f"the lock {name}"
         self._ttl_seconds = checked_lease(ttl_seconds, "lock")
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost, kv.links.log)
@@ -93,7 +94,7 @@ class Lock(Acquisition[HeldLock]):
         self._value = None if value is None else checked_bytes("value", value)
 
     async def _take(self) -> HeldLock:
-        self._claim = Claim(self._kv, self._key, unique_name(), self._ttl_seconds)
+        self._claim = Claim(self._kv, self._key, self._ttl_seconds)
         end_seconds = self._seconds() + self._wait_seconds
         try:
             held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)

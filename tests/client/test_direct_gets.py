@@ -2,12 +2,15 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from dataclasses import replace
 from select import select
-from time import monotonic, sleep
+from time import monotonic, sleep, time
 from unittest import mock
 
 from kvtwist import __version__, blocking
-from kvtwist.blocking import calls, direct_gets
+from kvtwist.blocking import calls, direct_gets, recent_reads
+from kvtwist.blocking.log import thread_log
 from kvtwist.client import redirects
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.wire.codecs.fast_codec import GET, write_request
@@ -67,7 +70,7 @@ parent, children = os.getpid(), []
 def get():
     is_right = False
     try:
-        is_right = direct_gets.get(kv._made._kv, b"large") in (None, (wanted,))
+        is_right = direct_gets.get(kv._made._kv, b"large") in (None, (wanted, *place))
     finally:
         if os.getpid() != parent:
             os._exit(not is_right)
@@ -76,6 +79,7 @@ def get():
     assert not children or os.waitpid(children.pop(), 0)[1] == 0
     assert kv.get("large") == wanted
 wanted = kv.get("large")
+place = (partition := kv._made._kv.runner.leaders.locate(b"large")).number, partition.route
 print(at_each_line(lambda: children.append(%s), get) > 50)
 """
 
@@ -100,7 +104,7 @@ class DirectHelpers:
             return call(), handing.called
 
 
-class DirectGetTests(DirectHelpers, ProgramCase):
+class DirectCase(DirectHelpers, ProgramCase):
     def setUp(self):
         super().setUp()
         self.patch(direct_gets, "ANSWER_SECONDS", 5.0)  # for a busy machine
@@ -110,6 +114,23 @@ class DirectGetTests(DirectHelpers, ProgramCase):
     def connect(self, **options):
         options = {"consistency": "recent", "timeout_seconds": 20} | options
         return blocking.Client(self.node.peers, **options)
+
+
+class DirectGetTests(DirectCase):
+    def test_get_json(self):
+        self.direct.put_json("json", {"a": [1]})
+        self.warm()
+        for key, wanted in (("json", {"a": [1]}), ("missing", 7)):
+            found = self.handed_over(lambda key=key: self.direct.get_json(key, 7))
+            self.assertEqual(found, (wanted, False))
+        errors = [
+            str(self.assertRaises(ValueError, self.direct.get_json, "key", consistency=each))
+            for each in ("linearizable", "recent")
+        ]
+        self.assertEqual(*errors)
+        self.assertTrue(
+            self.handed_over(lambda: self.direct.get_json("json", consistency="stale"))[1]
+        )
 
     def test_the_results_are_those_of_the_io_thread(self):
         self.warm()
@@ -136,19 +157,16 @@ class DirectGetTests(DirectHelpers, ProgramCase):
         self.assertRaises(ValueError, self.direct.get, "key", consistency="")
 
     def test_what_opens_no_socket(self):
-        reports = []
         clients = {
             "the default": self.connect(consistency="linearizable"),
             "stale reads": self.connect(consistency="stale"),
             "a short timeout": self.connect(timeout_seconds=1.9),
-            "a hook": self.connect(on_call=reports.append),
         }
         for case, client in clients.items():
             with client:
                 for _ in range(100):
                     client.get("key")
                 self.assertEqual(direct_gets._slots, {}, case)
-        self.assertEqual(len(reports), 100)
 
     def test_a_busy_node_and_gevent_get_none_of_its_gets(self):
         self.warm()
@@ -213,8 +231,8 @@ class DirectGetTests(DirectHelpers, ProgramCase):
 
     def test_the_io_thread_gets_only_the_rest_of_the_time(self):
         self.warm()
-        self.patch(direct_gets, "get", lambda *_: sleep(0.1))
-        self.assertLessEqual(self.direct._get_recent("key", lambda kv: kv._timeout_seconds), 19.9)
+        late, seconds = lambda *_: sleep(0.1), lambda kv: kv._timeout_seconds
+        self.assertLessEqual(recent_reads.read(self.direct, "get", b"key", late, seconds), 19.9)
 
     def test_many_threads_get_their_own_answers(self):
         self.direct.put_many({str(number): str(number) for number in range(256)})
@@ -239,6 +257,82 @@ class DirectGetTests(DirectHelpers, ProgramCase):
         self.direct.close()
         self.assertEqual((opened._socket.fileno(), direct_gets._slots), (-1, {}))
         self.assertRaises(Unavailable, self.direct.get, "key")
+
+
+class ReportTests(DirectCase):
+    def connect(self):
+        def note(report):
+            self.reports.append((report, self.caller.get(None)))
+
+        self.reports, self.caller = [], ContextVar("caller")
+        return super().connect(on_call=note)
+
+    def reports_of(self, call):
+        self.warm()
+        thread_log.flush()
+        self.reports.clear()
+        call()
+        thread_log.flush()
+        return [report for report, _ in self.reports]
+
+    def test_a_report_is_that_of_the_io_thread(self):
+        view, began = self.direct.with_prefix("p/"), time()
+
+        def both():
+            self.assertEqual(self.handed_over(lambda: view.get_json("key")), (None, False))
+            view.get_json("key", consistency="linearizable")
+
+        own, other = self.reports_of(both)
+        self.assertTrue(began <= own.started_at < own.started_at + own.duration_seconds < time())
+        self.assertEqual(
+            *[replace(each, started_at=0, duration_seconds=0) for each in (own, other)]
+        )
+
+    def test_each_call_is_reported_once_in_order_and_in_its_context(self):
+        def calls():
+            for number in range(300):
+                self.caller.set(number)
+                (self.direct.get if number % 10 else self.direct.delete)(str(number))
+
+        self.reports_of(calls)
+        found = [(int(report.key), number) for report, number in self.reports]
+        self.assertEqual(found, [(number, number) for number in range(300)])
+
+    def test_a_failed_attempt_counts_in_the_one_report(self):
+        def late():
+            with mock.patch.object(direct_gets, "get", lambda *_: sleep(0.2)):
+                self.direct.get("key")
+
+        (report,) = self.reports_of(late)
+        self.assertGreaterEqual(report.duration_seconds, 0.19)
+
+    def test_an_interrupted_read_is_cancelled_and_a_bad_argument_is_no_call(self):
+        def fail():
+            self.assertRaises(TypeError, self.direct.get, None)
+            with mock.patch.object(direct_gets, "get", side_effect=KeyboardInterrupt):
+                self.assertRaises(KeyboardInterrupt, self.direct.get, "key")
+
+        self.assertEqual([each.outcome for each in self.reports_of(fail)], ["cancelled"])
+
+    def test_the_calls_of_the_hook_are_not_reported(self):
+        def hook(report):
+            keys.append(report.key)
+            client.get("of the hook")
+
+        keys, client = [], self.enterContext(super().connect(on_call=hook))
+        self.until(sockets, lambda: (client.get("key"), thread_log.flush()))
+        client.get("last")
+        self.until(lambda: b"last" in keys)
+        thread_log.flush()
+        self.assertEqual({*keys}, {b"key", b"last"})
+
+    def test_the_last_report_arrives_although_the_program_exits(self):
+        program = """
+calls.worker.loop.call_soon_threadsafe(time.sleep, 0.3)
+kv.get("last")
+"""
+        hook = "on_call=lambda report: report.key == b'last' and print('reported'), timeout"
+        self.assert_prints(WARM.replace("timeout", hook) % "" + program, "reported\n")
 
 
 class ProgramTests(ProgramCase):

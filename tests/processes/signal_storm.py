@@ -55,6 +55,9 @@ async def job(kv):
 CALLS = {
     "get": lambda kv: kv.get(random.choice(KEYS)),
     "recent get": lambda kv: kv.get(random.choice(KEYS), consistency="recent"),
+    "recent get_json": lambda kv: kv.get_json(random.choice(KEYS), consistency="recent"),
+    "recent get_many": lambda kv: kv.get_many(KEYS, consistency="recent"),
+    "reported recent get_many": lambda kv: kv.get_many(KEYS, consistency="recent"),
     "put": lambda kv: kv.put(random.choice(KEYS), "1", ttl_seconds=10**12),
     "large put": lambda kv: kv.put("large", bytes(100_000)),
     "large recent get": lambda kv: kv.get("large", consistency="recent"),
@@ -114,18 +117,20 @@ def has_free_socket():
     return any(each.free for each in [*direct_gets._slots.values()])
 
 
-def storm_blocking(storm, call, peers):
+def storm_blocking(storm, name, peers):
     direct_gets.GETS_BEFORE_DIAL, direct_gets.IDLE_SECONDS = 1, 0.1
     direct_gets.REDIAL_SECONDS = direct_gets.REFUSED_REDIAL_SECONDS = 0
-    with blocking.Client(peers, timeout_seconds=20) as kv:
+    direct_gets.AVOID_SECONDS, call = 0, CALLS[name]
+    hook = id if name.startswith("reported") else None
+    with blocking.Client(peers, timeout_seconds=20, on_call=hook) as kv:
 
         def work():
             with suppress(StopIteration):
                 result(call(kv)).send(None)
 
         work()
-        # Most calls only wait on this thread, but a recent get runs here once it has a socket.
-        is_direct = call is CALLS["recent get"]
+        # Most calls only wait on this thread, but a recent read runs here once it has a socket.
+        is_direct = "recent" in name and "large" not in name
         for number in range(SIGNALS * (10 if is_direct else 1)):
             while is_direct and number % 10 == 0 and not has_free_socket():
                 work()
@@ -133,12 +138,12 @@ def storm_blocking(storm, call, peers):
         work()
 
 
-def storm_asyncio(storm, call, peers):
+def storm_asyncio(storm, name, peers):
     async def connect():
         return aio.Client(peers, timeout_seconds=20)
 
     async def once():
-        await result(call(kv))
+        await result(CALLS[name](kv))
 
     for _ in range(SIGNALS // SIGNALS_PER_CLIENT):
         loop = asyncio.new_event_loop()
@@ -157,7 +162,7 @@ def main(form, peers=""):
             for _ in range(SIGNALS):
                 storm.interrupt(call)
         else:
-            {"blocking": storm_blocking, "asyncio": storm_asyncio}[form](storm, call, peers)
+            {"blocking": storm_blocking, "asyncio": storm_asyncio}[form](storm, name, peers)
         print(name, flush=True)
     os._exit(0)  # the event loops were not closed
 

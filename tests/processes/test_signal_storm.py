@@ -13,6 +13,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 import kvtwist
 from kvtwist.testing.processes import Processes
+from tests.processes.layouts import found_with_layout
 from tests.processes.signal_storm import CALLS, NODES
 
 SMALL_FACTORS = {
@@ -66,9 +67,9 @@ class StormTests(SynchronousTestCase):
         skip_unless_compiled()
         self.node = Processes(1)
         self.addCleanup(self.node.close)
-        self.node.found()
 
-    def assert_survives(self, form, calls):
+    def assert_survives(self, form, calls, groups="each"):
+        found_with_layout(self.node, groups)
         command = sys.executable, "-m", "tests.processes.signal_storm", form, self.node.peers
         root = Path(__file__).parents[2]
         ended = subprocess.run(
@@ -78,10 +79,14 @@ class StormTests(SynchronousTestCase):
         self.assertEqual(outcome, (0, [*calls]), ended.stderr[-2000:])
 
     def test_blocking(self):
-        self.assert_survives("blocking", CALLS)
+        """With a shared log, so that `get_many` runs on the caller's thread."""
+        self.assert_survives("blocking", CALLS, "one")
 
     def test_asyncio(self):
         self.assert_survives("asyncio", CALLS)
+
+    def test_asyncio_with_a_shared_log(self):
+        self.assert_survives("asyncio", CALLS, "one")
 
     def test_nodes(self):
         self.assert_survives("nodes", NODES)

@@ -73,7 +73,8 @@ class LoopThread:
     @property
     def is_usable_here(self) -> bool:
         """Whether `call` would hand a call from this thread over, and not refuse it."""
-        is_gone = self.is_inherited or self._has_ended or sys.is_finalizing()
+        notice_fork()
+        is_gone = self._is_inherited or self._has_ended or sys.is_finalizing()
         return not is_gone and threading.get_ident() != self._number
 
     def forked(self) -> None:
@@ -143,6 +144,14 @@ class LoopThread:
             self._loop.call_soon(function)
         else:
             self.call(function)
+
+    def catch_up(self, seconds: float) -> None:
+        """Wait up to *seconds* until the thread has begun all that was handed to it so far."""
+        if self._loop and self.is_usable_here:
+            passed = threading.Lock()
+            passed.acquire()
+            self._loop.call_soon_threadsafe(passed.release)
+            passed.acquire(timeout=seconds)
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:

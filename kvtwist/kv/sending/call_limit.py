@@ -37,14 +37,20 @@ class CallLimit:
         """Whether a node has refused a call lately."""
         return self._limit is not None and self._limit.is_refusing(self._timeouts.seconds())
 
+    def try_enter(self, call: object, began: float, deadline: float) -> bool:
+        """Take a place, which *call* must `leave`, if there is no limit now."""
+        if self._waiting or self.is_refusing:
+            return False
+        now = self._timeouts.seconds()
+        self._limit, self._began[call], self._timeout[call] = None, now, deadline - began
+        return True
+
     async def enter(self, call: object, began: float, deadline: float) -> None:
         """Wait for a place, which *call* must `leave`.
 
         :raises Unavailable: if too little time is left by then, or the client is closed.
         """
-        now = self._timeouts.seconds()
-        if not self._waiting and not self.is_refusing:
-            self._limit, self._began[call], self._timeout[call] = None, now, deadline - began
+        if self.try_enter(call, began, deadline):
             return
         if self._links.is_stopped:  # after a fork, no timer would end the wait
             raise Unavailable(self._links.why_stopped)
@@ -53,6 +59,11 @@ class CallLimit:
         self._timeouts.watch(self)
         self._drain()
         await turn
+
+    def hand_over(self, call: object, successor: object) -> None:
+        """Give the place of *call* to *successor*."""
+        self._began[successor] = self._began.pop(call)
+        self._timeout[successor] = self._timeout.pop(call)
 
     def note_refusal(self, call: object) -> None:
         """Lower the limit, once for each call."""

@@ -39,7 +39,7 @@ class Trace:
 
     :param key: the whole key or prefix.
     :param owner: stays alive until the call ends (`kvtwist.kv.dropped`).
-    :ivar idle_seconds: how long the caller of a scan was busy with its items.
+    :ivar idle_seconds: that do not count, as when the caller of a scan was busy with its items.
     :ivar function_error: what the function of an update has raised. It stays as it is.
     """
 
@@ -62,6 +62,11 @@ class Trace:
         if self._hook is not None:
             self._started_at, self._began = time.time(), leaders.links.timeouts.seconds()
             self._context = copy_context()
+
+    def backdate(self, seconds: float) -> None:
+        """Let the call begin so much earlier, because its caller's thread has worked on it."""
+        if self._hook is not None:
+            self._started_at, self._began = self._started_at - seconds, self._began - seconds
 
     def note(self, attempts: int, partition: int | None, route: Route | None) -> None:
         """Note that an attempt has ended, and how many its request has had."""
