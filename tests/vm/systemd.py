@@ -199,15 +199,34 @@ class Systemd(Part):
         )
         self.wait_for_probes()
 
-    def step_a_second_node_on_a_host_joins_and_leaves(self):
-        self.sh("kvcli cert node second; scp second.pem root@kv2:/etc/kvtwist/")
+    def step_an_upgrade_starts_a_stopped_node_and_restarts_no_other(self):
+        self.on("kv2", "systemctl stop kvtwist")
+        before = self.show("kv1", "InvocationID")
+        self.sh(block("operations/upgrades.md", "upgrade.sh"))
+        self.on("kv2", "systemctl is-active kvtwist")
+        self.assertEqual(self.show("kv1", "InvocationID"), before)
+
+    def add_node_on_kv2(self, name):
+        self.sh(f"kvcli cert node {name}; scp {name}.pem root@kv2:/etc/kvtwist/")
         self.on(
             "kv2",
-            "cd /etc/kvtwist; chown kvtwist second.pem\n"
-            "sed -E '/^(addr|advertise|http)/s/01/11/; s/node.pem/second.pem/; s,/data,/second,' "
-            "node.toml > second.toml; systemctl start kvtwist@second",
+            f"cd /etc/kvtwist; chown kvtwist {name}.pem\n"
+            f"sed -E '/^(addr|advertise|http)/s/01/11/; s/node.pem/{name}.pem/; s,/data,/{name},' "
+            f"node.toml > {name}.toml; systemctl start kvtwist@{name}",
         )
         self.machine.wait_until("curl -fs http://kv2:8111/health/ready?caught-up")
+
+    def step_a_second_node_on_a_host_joins_and_leaves(self):
+        self.add_node_on_kv2("second")
         self.sh("kvcli member decommission second --wait")
         self.machine.wait_until("[ $(ssh kv2 systemctl is-active kvtwist@second) = inactive ]")
         self.assertEqual(self.show("kv2", "NRestarts", "kvtwist@second"), ["0"])
+
+    def step_an_upgrade_starts_no_decommissioned_node(self):
+        self.add_node_on_kv2("third")
+        self.sh("kvcli member decommission kv3 --wait")
+        self.machine.wait_until("[ $(ssh kv3 systemctl is-active kvtwist) = inactive ]")
+        before = self.show("kv3", "ExecMainStartTimestampMonotonic")
+        output = self.sh(block("operations/upgrades.md", "upgrade.sh"))
+        self.assertIn("only got the package: kv3", output)
+        self.assertEqual(self.show("kv3", "ExecMainStartTimestampMonotonic"), before)
