@@ -59,6 +59,10 @@ SINGLE = (
         for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
     ]
     + [
+        f"tests.client.test_plain_reads.HandOverTests.test_{name}"
+        for name in ("a_killed_leader_fails_no_read", "values_on_a_slow_link_travel_once")
+    ]
+    + [
         f"tests.client.test_snapshots.{name}"
         for name in (
             "DiskTests.test_bulk_writers",

@@ -80,7 +80,8 @@ def get_many(kv: KV, names: Sequence[Any], keys: Sequence[bytes]) -> Answered | 
     if (found := one_leader(kv.runner.leaders, keys)) is None:
         return None
     route, numbers = found
-    if (slot := _slot_of(kv, route)) is None or real_seconds() < slot.avoided_until:
+    slot = _slots.get(route.connection)  # type: ignore[arg-type]  # it may be None by now
+    if (slot and real_seconds() < slot.avoided_until) or (slot := _slot_of(kv, route)) is None:
         return None
     arguments = {"keys": keys, "timeout_ms": ATTEMPT_MS, "consistency": RECENT}
     request = bytes(codec_of(GetMany).request(tag := new_tag(), arguments))
@@ -126,7 +127,7 @@ class _Slot:
 
     :ivar socket: also while a caller has it; ``None`` if there is none.
     :ivar free: has the socket while no caller does. Taking an item from a list needs no lock.
-    :ivar avoided_until: by `get_many`.
+    :ivar avoided_until: until when `get_many` neither uses the socket, nor counts towards a dial.
     """
 
     def __init__(self) -> None:

@@ -1,12 +1,14 @@
 """Seeded scenes of `get_many` and atomic reads on a shared log, with all that a program can see.
 
-    python -m tests.client.read_scenes SEEDS
+    python -m tests.client.read_scenes SEEDS [FAULT ...]
 
-It prints a digest of each scene, to compare two checkouts.
+It prints a digest of each scene, to compare two checkouts or builds.
 """
 
 import sys
+from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from random import Random
 from unittest import mock
@@ -34,7 +36,7 @@ class Scene:
     def __init__(self, seed):
         self.random, self.seen, self.requests = Random(seed), [], []
         self.cluster = cluster = DurableCluster(3, partitions=8)
-        self.network, self.clock, self.busy_until = cluster.network, cluster.network.clock, 0.0
+        self.network, self.clock, self.patches = cluster.network, cluster.network.clock, ExitStack()
         for number in cluster.disks:
             cluster.start_node(number, groups="one")
         cluster.run(5.0)
@@ -54,21 +56,12 @@ class Scene:
         self.clock.after(seconds, lambda _: action(), None)
 
     def play(self, fault):
-        def wait(control, caller, arguments, size, decide):
-            self.clock.after(0.1, decide, False)
-
-        self.after(1 + self.random.random() / 2, fault(self) or (lambda: None))
-        for number in range(int(SECONDS * self.calls_per_second)):
-            self.after(self.random.uniform(0, SECONDS), lambda number=number: self._call(number))
-        with (
-            mock.patch.object(AdmissionControl, "try_admit", self._is_admitted),
-            mock.patch.object(AdmissionControl, "wait", wait),
-        ):
+        with self.patches:
+            self.after(1 + self.random.random() / 2, fault(self) or (lambda: None))
+            for number in range(int(SECONDS * self.calls_per_second)):
+                self.after(self.random.uniform(0, SECONDS), partial(self._call, number))
             self.cluster.run(SECONDS + 7)
         return self
-
-    def _is_admitted(self, *_):
-        return self.clock.now >= self.busy_until
 
     def _call(self, number):
         random = self.random
@@ -147,8 +140,17 @@ def no_quorum(scene):
 
 
 def overload(scene):
+    def begin():
+        end = scene.clock.now + scene.random.choice((0.3, 2, 9))
+        refusing = mock.patch.multiple(
+            AdmissionControl,
+            try_admit=lambda *_: scene.clock.now >= end,
+            wait=lambda *given: scene.clock.after(0.1, given[-1], False),
+        )
+        scene.patches.enter_context(refusing)
+
     scene.calls_per_second = 60
-    return lambda: setattr(scene, "busy_until", scene.clock.now + scene.random.choice((0.3, 2, 9)))
+    return begin
 
 
 def switch_of_the_layout(scene):
@@ -189,7 +191,7 @@ FAULTS = (
 
 if __name__ == "__main__":
     for seed in range(int(sys.argv[1])):
-        for each in FAULTS:
+        for each in [globals()[name] for name in sys.argv[2:]] or FAULTS:
             played = Scene(seed).play(each)
             digest = sha256(repr((played.seen, played.requests)).encode()).hexdigest()
             print(seed, each.__name__, len(played.seen), len(played.requests), digest[:16])

@@ -55,6 +55,12 @@ class HandOverTests(SynchronousTestCase):
             self.assertEqual(len(self.wait(read(LARGE))), 12)
             self.assertApproximates(self.scene.clock.now - began, 3.0, 0.1)
 
+    def test_a_killed_leader_fails_no_read(self):
+        reads = self.kv.get_many(KEYS), self.kv.transaction(*map(Get, KEYS))
+        read_scenes.killed_leader(self.scene)()
+        by_key, in_order = map(self.wait, reads)
+        self.assertEqual(([*by_key.values()], in_order[0].value), ([*in_order], b"key:0"))
+
     def test_a_late_leader_gets_one_request(self):
         read_scenes.leader_that_answers_late(self.scene)()
         self.assertEqual(len(self.wait(self.kv.get_many(KEYS))), len(KEYS))
@@ -75,6 +81,25 @@ class HandOverTests(SynchronousTestCase):
 
         self.wait(self.kv.transaction(Increment("a"), Increment("b")))
         real, self.kv._kv.runner.call_once = self.kv._kv.runner.call_once, call_once
+        found = self.wait(self.kv.transaction(Get("a"), Get("b")))
+        self.assertEqual([each.value for each in found], [b"1", b"1"])
+
+    def test_what_was_seen_after_the_request_confirms_nothing(self):
+        """Another read ends first, and has seen a commit that this answer has only in part."""
+
+        def call_once(*arguments):
+            runner.call_once = real
+            return real(*arguments).addCallback(tear)
+
+        def tear(answer):
+            runner.seen_revisions.by_partition |= dict.fromkeys(range(8), (9, 1 << 60))
+            numbers = [answer["numbers"][0] - 1, 0, 0, 1 << 60, *answer["numbers"][4:7], 1 << 60]
+            torn = {"values": [b"0", b"1"], "numbers": numbers, "log_indexes": [1, 9, 1, 9]}
+            return answer | torn | {"is_atomic": False}
+
+        self.wait(self.kv.transaction(Increment("a"), Increment("b")))
+        runner = self.kv._kv.runner
+        real, runner.call_once = runner.call_once, call_once
         found = self.wait(self.kv.transaction(Get("a"), Get("b")))
         self.assertEqual([each.value for each in found], [b"1", b"1"])
 

@@ -119,7 +119,7 @@ class SharedLogTests(DirectHelpers, SynchronousTestCase):
         slot.avoided_until = 0
         self.assertFalse(self.handed_over(self.read_two)[1])
 
-    def test_so_it_is_after_a_late_answer(self):
+    def test_after_a_late_answer_only_gets_use_the_socket_for_a_while(self):
         self.patch(direct_gets, "ANSWER_SECONDS", 0.1)
         self.patch(direct_gets, "REDIAL_SECONDS", 0)
         self.processes.nodes[1].signal(SIGSTOP)

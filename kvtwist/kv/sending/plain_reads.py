@@ -50,7 +50,10 @@ def one_leader(leaders: LeaderGuesses, keys: Sequence[bytes]) -> tuple[Route, li
 
 
 def partition_of_fewest(numbers: list[int]) -> int:
-    """Return the partition that a ``get_many`` reports: its box begins with the fewest keys."""
+    """Return the partition that a ``get_many`` reports to ``on_call``.
+
+    That is the first one with the fewest keys, which `BulkRequest.fill` puts first into a box.
+    """
     return min(dict.fromkeys(numbers), key=numbers.count)
 
 

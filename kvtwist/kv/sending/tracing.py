@@ -39,7 +39,7 @@ class Trace:
 
     :param key: the whole key or prefix.
     :param owner: stays alive until the call ends (`kvtwist.kv.dropped`).
-    :ivar idle_seconds: that do not count, as when the caller of a scan was busy with its items.
+    :ivar idle_seconds: are left out of the duration, such as a caller's work between scanned items.
     :ivar function_error: what the function of an update has raised. It stays as it is.
     """
 
