@@ -40,7 +40,7 @@ class FigureTests(SynchronousTestCase):
     def test_throughput(self):
         for row in (
             *("Put, 1 in flight", "Put, 64 in flight", "Get, 64 in flight"),
-            "Transaction, 64 in flight",
+            *("Transaction, 64 in flight", "Atomic read of ten keys"),
         ):
             [ratios] = measured("Throughput", row, word=-1)
             self.assert_has(ratios[0], ratios[3])
