@@ -186,6 +186,8 @@ class MapGossip:
             "link_state": report.link and report.link.state,
             "link_ms": (report.link and report.link.round_trip_ms) or None,
             "link_rate": (report.link and report.link.bytes_per_second) or None,
+            "link_load": (report.link and report.link.load_bytes_per_second) or None,
+            "is_steady": (report.link and report.link.is_steady) or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -294,7 +296,10 @@ def _checked_link(arguments: Arguments) -> LinkReport | None:
     state: Any = arguments.get("link_state")
     if state not in get_args(LinkState):
         return None
-    return LinkReport(state, arguments.get("link_ms") or 0, arguments.get("link_rate") or 0)
+    trip_ms, rate, load = (
+        arguments.get(each) or 0 for each in ("link_ms", "link_rate", "link_load")
+    )
+    return LinkReport(state, trip_ms, rate, load, bool(arguments.get("is_steady")))
 
 
 def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:

@@ -28,13 +28,15 @@ class WriteBatch:
     :param call_soon: of an asyncio event loop, for `open_for_iteration`.
 
     :ivar is_open: whether boxes have to wait for the end of the batch.
+    :ivar written_bytes: of all boxes that these connections have sent or queued.
     """
 
-    __slots__ = ("_call_soon", "_flushables", "is_open")
+    __slots__ = ("_call_soon", "_flushables", "is_open", "written_bytes")
 
     def __init__(self, call_soon: Callable[[Callable[[], None]], object] | None = None) -> None:
         self._call_soon = call_soon
         self.is_open = False
+        self.written_bytes = 0
         self._flushables: list[Flushable] = []
 
     def open(self) -> bool:

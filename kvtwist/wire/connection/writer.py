@@ -96,6 +96,7 @@ class ConnectionWriter:
         batch = self._write_batch
         # In the queue of a paused connection, a request can still be withdrawn.
         if not batch.is_open and (self.send_queue.is_paused or not batch.open_for_iteration()):
+            batch.written_bytes += len(data)
             self._send(data)
             return
         if not self._batched:
@@ -140,6 +141,7 @@ class ConnectionWriter:
         size_bytes, self.batched_bytes = self.batched_bytes, 0
         if not batched:
             return
+        self._write_batch.written_bytes += size_bytes
         if size_bytes <= FRAGMENT_BYTES_MAX and not self.send_queue.is_paused:
             # Only here: without a batch, the transport joins the boxes of one reactor iteration.
             data = write_directly(self._transport, b"".join(batched))

@@ -1,6 +1,7 @@
 """Runs one cell of the matrix: a cluster, its clients, and a sickness."""
 
 from contextlib import ExitStack
+from functools import cached_property
 from random import Random
 from typing import NamedTuple
 
@@ -73,6 +74,7 @@ class Cell:
     :ivar sick: the number of the sick node.
     :ivar others: those of the two other nodes.
     :ivar client: for preparations, with a long timeout.
+    :ivar bulk_clients: three for a further load, made at their first use.
     :ivar bugs: failures that nobody expects. The first one is raised at the end.
     """
 
@@ -143,6 +145,10 @@ class Cell:
 
     # -- for the sicknesses -----------------------------------------------------------------------
 
+    @cached_property
+    def bulk_clients(self):
+        return [self._make_client(30) for _ in range(3)]
+
     def between(self, mildest, worst):
         """Return a value on a logarithmic scale, by the severity."""
         return mildest * (worst / mildest) ** self._severity
@@ -156,11 +162,14 @@ class Cell:
     def wait(self, deferred):
         return self.network.result_of(deferred, 120)
 
-    def connect(self, timeout_seconds=TIMEOUT_SECONDS):
+    def _make_client(self, timeout_seconds):
         self.client_ips.append(ip := f"10.1.0.{len(self.client_ips) + 1}")
         peers, random = map(str, self.cluster.addresses), self.random.random
         options = {"timeout_seconds": timeout_seconds, "random": random}
-        client = Client(self.network.host(ip), peers, insecure=True, **options)
+        return Client(self.network.host(ip), peers, insecure=True, **options)
+
+    def connect(self, timeout_seconds=TIMEOUT_SECONDS):
+        client = self._make_client(timeout_seconds)
         self.wait(client.put_many(dict.fromkeys(KEYS[:40], bytes(self.row.value_bytes))))
         return client
 

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, LINK, ROWS, SICK
+from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, LINK, RETURN, ROWS, SICK
 
 GRACE_SECONDS = {SICK: 5.0, LINK: 10.0, COMPARED: 5.0}
 """Calls that begin so soon after the onset may fail."""
@@ -27,6 +27,7 @@ def failed_checks(plan, result, released=None):
     :param released: for a row that is `COMPARED`, the result of the last release.
     """
     row, checks = ROWS[plan.row], {}
+    most = max(map(len, result.moves.values()), default=0)
     if row.kind in (SICK, LINK):
         first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
         checks["calls succeed"] = not late_failures(plan, result)
@@ -35,8 +36,10 @@ def failed_checks(plan, result, released=None):
     elif row.kind == COMPARED:
         allowed = late_failures(plan, released) + NOISE_PART * result.calls
         checks["no more calls fail than before"] = late_failures(plan, result) <= allowed
+    elif row.kind == RETURN:
+        is_blamed = bool(_BLAME.search(result.statuses[-1][2]))
+        checks["leaders move as planned"] = most == row.moves and is_blamed != row.returns
     else:
-        most = max(map(len, result.moves.values()), default=0)
         checks["leaders stay"] = most <= MOVES_MAX[row.kind]
         first_seconds = RETURN_SECONDS if row.kind == EQUAL else 0
         texts = (text for seconds, _, text in result.statuses if seconds >= first_seconds)

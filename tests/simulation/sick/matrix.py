@@ -19,10 +19,11 @@ from tests import releases
 from tests.simulation.campaign import be_silent, in_parallel
 from tests.simulation.sick.cell import Cell, Plan, Result
 from tests.simulation.sick.checks import failed_checks, late_failures
-from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, ROWS
+from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, RETURN, ROWS
 
 COMPARED_RELEASE = "0.9.0"
 EQUAL_SECONDS = 1800.0
+LAYOUTS = ("one", "each")
 _IN_RELEASE = """import json, sys
 sys.path.append(sys.argv[1])
 from tests.simulation.campaign import be_silent
@@ -32,12 +33,14 @@ print(json.dumps(Cell(Plan(*json.loads(sys.argv[2]))).run()))"""
 
 
 def plans(seed, seconds=0.0, severity=None):
-    """A long run takes minutes, so only one cell of equal disks or links gets its full time."""
+    """A long run takes minutes. So only one cell of equal disks or links gets its full time, and
+    each row with a return gets only one layout."""
     found = [
         Plan(name, place, groups, seed, seconds, severity)
         for name, row in ROWS.items()
-        for place in (("leader",) if row.kind in (HEALTHY, EQUAL) else ("leader", "follower"))
-        for groups in ("one", "each")
+        for place in ("leader", "follower")[: 1 if row.kind in (HEALTHY, EQUAL, RETURN) else 2]
+        for groups in LAYOUTS
+        if row.kind != RETURN or groups == Random(f"{name} {seed}").choice(LAYOUTS)
     ]
     long = Random(seed).choice([each for each in found if ROWS[each.row].kind == EQUAL])
     found.remove(long)
@@ -86,7 +89,9 @@ def main(arguments):
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--severity", type=float, help="from 0 to 1, instead of a drawn one")
     parser.add_argument("--seconds", type=float, default=0.0, help="of each sickness")
-    parser.add_argument("--release", choices=[COMPARED_RELEASE], help="instead of today's package")
+    parser.add_argument(
+        "--release", choices=[COMPARED_RELEASE, "0.10.0"], help="instead of today's package"
+    )
     parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--verbose", action="store_true", help="print times and each status")
     asked = parser.parse_args(arguments)

@@ -6,7 +6,7 @@ Each is a generator that gets a `tests.simulation.sick.cell.Cell`. It prepares u
 
 from collections.abc import Callable
 from io import BytesIO, StringIO
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +26,7 @@ FOR_EVER = 1e9
 THROTTLE_SECONDS = 0.1
 
 SICK, LINK, COMPARED, HEALTHY, EQUAL = "sick", "link", "compared", "healthy", "equal"
+RETURN = "return"
 """The kinds of rows. ``checks.py`` has the rules of each."""
 
 
@@ -33,6 +34,8 @@ class Row(NamedTuple):
     """:ivar cause: a pattern that status must show. ``NODE`` stands for the sick node.
     :ivar severe: from this severity on, the sickness would fail calls, so `cause` applies.
     :ivar has_cores: whether the work of the nodes takes time.
+    :ivar moves: for a `RETURN`, how often the leader of a group changes at most.
+    :ivar returns: for a `RETURN`, whether the sick node leads again in the end.
     """
 
     steps: Callable
@@ -44,6 +47,8 @@ class Row(NamedTuple):
     value_bytes: int = 5000
     has_cores: bool = False
     capacity_bytes: int = 0
+    moves: int = 0
+    returns: bool = False
 
 
 ROWS: dict[str, Row] = {}
@@ -336,7 +341,72 @@ def wrong_mtu(cell):
     cell.network.wrong_mtu.add(ip_of(cell.sick))
 
 
+# -- a narrow link that is enough for the usual load ----------------------------------------------
+
+
+def _prefer(cell, number):
+    cell.wait(cell.client.change_map("set", "leaders", f"node:node-{number}"))
+    cell.network.run(4)
+
+
+def _crowd(cell, number, bytes_per_second):
+    """For six seconds, send the leader *number* more than its narrow link carries."""
+    cell.network.slow_hosts[ip_of(number)] = bytes_per_second
+    for turn in range(60):
+        value = bytes(int(bytes_per_second / 5))
+        cell.bulk_clients[turn % 3].put(b"crowd-%d" % turn, value).addErrback(_ignore)
+        yield 0.1
+
+
+_RETURN = {"calls_per_second": 5, "value_bytes": 100}
+
+
+@row(RETURN, moves=2, returns=True, seconds=400, **_RETURN)
+def crowded_once(cell):
+    """12 Mbit/s are near the mildest."""
+    _prefer(cell, cell.sick)
+    yield
+    yield from _crowd(cell, cell.sick, cell.between(1_500_000, 200_000))
+
+
+@row(RETURN, moves=1, seconds=400, **_RETURN)
+def crowded_beside_readers(cell):
+    """Nothing much is written, but the reads alone would be too much for the link."""
+    _prefer(cell, cell.sick)
+    rate = cell.between(200_000, 60_000)
+    cell.wait(cell.client.put(b"page", bytes(int(rate / 2))))
+    yield
+    yield from _crowd(cell, cell.sick, rate)
+    for turn in count():
+        cell.bulk_clients[turn % 3].get(b"page").addErrback(_ignore)
+        yield 0.25
+
+
+@row(RETURN, moves=3, seconds=800, **_RETURN)
+def crowded_again(cell):
+    """The second crowd comes after its return, and as much quiet follows."""
+    _prefer(cell, cell.sick)
+    yield
+    for _ in range(2):
+        yield from _crowd(cell, cell.sick, cell.between(400_000, 100_000))
+        yield 380
+
+
 # -- two sick nodes -------------------------------------------------------------------------------
+
+
+@row(SICK, "a read of NODE has")
+def hung_reads_beside_a_slow_link(cell):
+    """The node with the link has led before, and has handed over."""
+    first = cell.others[1]
+    _prefer(cell, first)
+    for pause_seconds in _crowd(cell, first, 400_000):
+        cell.network.run(pause_seconds)
+    cell.network.run(15)
+    _prefer(cell, cell.sick if cell.plan.place == "leader" else cell.others[0])
+    _go_cold(cell)
+    yield
+    cell.cluster.disks[cell.sick].record_seconds = FOR_EVER
 
 
 @row(COMPARED)
@@ -381,6 +451,29 @@ def _repeat(cell, call):
 @row(HEALTHY)
 def none(cell):
     yield
+
+
+@row(HEALTHY, seconds=30)
+def followers_pause_in_turn(cell):
+    """A majority always answers."""
+    _prefer(cell, cell.sick)
+    yield
+    for number in cell.others:
+        _pause(cell.host(number), cell.between(0.55, 0.7), 1.6)
+        yield 0.8
+
+
+@row(HEALTHY, seconds=30)
+def followers_are_cut_off_in_turn(cell):
+    """The same with their links."""
+    _prefer(cell, cell.sick)
+    yield
+    seconds = cell.between(0.55, 0.6)
+    for number in cycle(cell.others):
+        others = [ip_of(each) for each in cell.cluster.nodes if each != number]
+        with cell.network.cut(ip_of(number), others[0]), cell.network.cut(ip_of(number), others[1]):
+            yield seconds
+        yield 1.2 - seconds
 
 
 @row(HEALTHY, has_cores=True, value_bytes=100, calls_per_second=300, seconds=12)
