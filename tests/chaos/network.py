@@ -78,6 +78,12 @@ class Network:
         starts."""
         _enter(self._name(CLIENTS))
 
+    def use_congestion_control(self, name: str) -> None:
+        """Let all later TCP connections use this algorithm, whatever the kernel's default is."""
+        for host in self._hosts:
+            route = f"route replace {_SUBNET}.0/24 dev eth0 congctl lock {name}"
+            _run("-n", self._name(host), "-batch", "-", lines=[route])
+
     def cut(self, pairs: Iterable[Pair]) -> None:
         """Cut exactly these pairs, and restore all others."""
         wanted = frozenset(pairs)

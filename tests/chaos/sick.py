@@ -1,6 +1,7 @@
 """Makes the leader of three real nodes half sick, and counts what that costs the clients.
 
     python -m tests.chaos.sick narrow [--release 0.9.0] [--groups each] [--seconds 40]
+    python -m tests.chaos.sick loss --loss 0.16 --congestion-control cubic --runs 10
 
 The nodes have the settings for production, and network namespaces, which need root. After 8 healthy
 seconds the sickness begins, and the run ends 30 s after it. All times count from the onset.
@@ -10,12 +11,15 @@ seconds the sickness begins, and the run ends 30 s after it. All times count fro
     narrow       the leader's link carries 3 Mbit/s each way
     equal-links  so do the links of all three
     delay        the leader's link has 300 ms of delay each way
-    loss         it drops 20 % of the packets each way
+    loss         it drops 20 % of the packets each way, or the share --loss
     mtu          it silently drops packets over 1,450 bytes
     replay       the leader was away and replays; meanwhile the follower pauses for a second
 
 The run exits with 1 if a call fails that began 10 s after the onset, or 5 s for replay. With none
 and bulk no call may fail, and no leader change. With mtu and equal-links it only reports.
+
+Under loss, one run proves nothing, because an ordinary election often comes first. TCP's congestion
+control matters too: CUBIC slows down at each lost packet, and BBR hardly does.
 """
 
 import argparse
@@ -58,7 +62,7 @@ GRACE_SECONDS = {
     "replay": 5,
 }
 """Calls that begin so long after the onset must succeed."""
-SPOILT = {"delay": {"seconds": 0.3}, "loss": {"loss": 0.2}, "mtu": {"bytes_max": 1450}}
+SPOILT = {"delay": {"seconds": 0.3}, "mtu": {"bytes_max": 1450}}
 LAYOUTS = {"one": ("--groups=auto", "--shared-log-bytes-max=1GiB"), "each": ("--groups=each",)}
 BEFORE_SECONDS, AFTER_SECONDS, AWAY_SECONDS, WINDOW_SECONDS = 8, 30, 25, 5
 CALLS_PER_SECOND, TIMEOUT_SECONDS, KEYS, LOCKS = 12, 3, 32, 6
@@ -146,7 +150,9 @@ class Trial:
         sickness = self.options.sickness
         hosts = {"narrow": [sick], "equal-links": self.cluster.numbers}.get(sickness, ())
         yield from (self.network.narrow(host, "3mbit") for host in hosts)
-        if sickness in SPOILT:
+        if sickness == "loss":
+            yield self.network.spoil(sick, loss=self.options.loss)
+        elif sickness in SPOILT:
             yield self.network.spoil(sick, **SPOILT[sickness])
         if self.options.mtu_probing:
             nodes = self.cluster.numbers
@@ -288,25 +294,12 @@ def programs(options):
     return {"twistd": (*python, *TWISTD[1:]), "kvcli": (*python, *KVCLI[1:])}
 
 
-def main():
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    add, code = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
-    add("sickness", choices=GRACE_SECONDS)
-    code("--release", choices=("0.9.0",), help="of the nodes and kvcli, but not of the clients")
-    code("--python", type=os.path.abspath, help="for them, such as .venv-compiled/bin/python")
-    add("--groups", choices=LAYOUTS, default="one")
-    add("--seconds", type=int, default=40, help="of the sickness (40)")
-    add("--mtu-probing", choices=("leader", "nodes", "all"), help="turn it on there, after 10 s")
-    add("--evidence", type=Path, metavar="DIR", help="leave each full status and the logs there")
-    options = parser.parse_args()
-    if options.evidence:
-        options.evidence.mkdir(parents=True, exist_ok=True)
-    logging.getLogger("kvtwist").setLevel(logging.CRITICAL)  # lost connections are expected
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+def run_once(options):
+    """Return what is wrong, and the numbers of failed calls and of lost locks."""
     with ExitStack() as stack:
         network = stack.enter_context(closing(Network(4)))
+        if options.congestion_control:
+            network.use_congestion_control(options.congestion_control)
         network.enter()
         settings = (*LAYOUTS[options.groups], f"--http=0.0.0.0:{HTTP_PORT}")
         cluster = stack.enter_context(closing(Cluster(3, network, settings, **programs(options))))
@@ -315,8 +308,42 @@ def main():
         wrong = trial.judge()
         for log in cluster.directory.glob("node-*.out") if options.evidence else ():
             shutil.copy(log, options.evidence)
-    print(*wrong, "FAILED" if wrong else "passed", sep="\n")
-    return int(bool(wrong))
+    print(*wrong, "FAILED" if wrong else "passed", sep="\n", flush=True)
+    return wrong, sum(bool(error) for _, error in trial.calls), len(trial.lost_locks)
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add, code = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
+    add("sickness", choices=GRACE_SECONDS)
+    code(
+        "--release",
+        choices=("0.9.0", "0.10.0"),
+        help="of the nodes and kvcli, but not of the clients",
+    )
+    code("--python", type=os.path.abspath, help="for them, such as .venv-compiled/bin/python")
+    add("--groups", choices=LAYOUTS, default="one")
+    add("--seconds", type=int, default=40, help="of the sickness (40)")
+    add("--loss", type=float, default=0.2, metavar="SHARE", help="of the packets, for loss (0.2)")
+    add("--congestion-control", choices=("cubic", "bbr", "reno"), help="instead of the kernel's")
+    add("--runs", type=int, default=1, metavar="N", help="each with a new cluster (1)")
+    add("--mtu-probing", choices=("leader", "nodes", "all"), help="turn it on there, after 10 s")
+    add("--evidence", type=Path, metavar="DIR", help="leave each full status and the logs there")
+    options = parser.parse_args()
+    if not (0 <= options.loss < 1 and options.runs > 0):
+        parser.error("--loss must be from 0 to below 1, and --runs must be positive")
+    if options.evidence:
+        options.evidence.mkdir(parents=True, exist_ok=True)
+    logging.getLogger("kvtwist").setLevel(logging.CRITICAL)  # lost connections are expected
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    results = [run_once(options) for _ in range(options.runs)]
+    if options.runs > 1:
+        for number, (wrong, calls, locks) in enumerate(results, 1):
+            verdict = "FAILED" if wrong else "passed"
+            print(f"run {number}: {calls} failed calls, {locks} lost locks, {verdict}")
+    return int(any(wrong for wrong, _, _ in results))
 
 
 if __name__ == "__main__":
