@@ -1,5 +1,6 @@
 """Says which virtual machines the changes since the last release need: ``make vm-parts``."""
 
+import ast
 import re
 import tempfile
 from pathlib import Path
@@ -45,6 +46,19 @@ CONCERNS = {
 """The files whose change needs each part. The part ``systemd`` always runs."""
 
 
+def _code_of(source: str) -> str:
+    """Return Python *source* without comments and docstrings, including those of constants."""
+    tree = ast.parse(source)
+    for node in ast.walk(tree):
+        if isinstance(body := getattr(node, "body", None), list):
+            body[:] = [each for each in body if not _is_docstring(each)]
+    return ast.dump(tree)
+
+
+def _is_docstring(statement: ast.AST) -> bool:
+    return isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant)
+
+
 def _contents(root: Path, part: str) -> set[tuple[str, str]]:
     """The path and text of each file that concerns *part*, without prose and the image's tag."""
     found = set()
@@ -52,6 +66,8 @@ def _contents(root: Path, part: str) -> set[tuple[str, str]]:
         text = re.sub(r"\bkvtwist:\d+\.\d+\.\d+", "kvtwist:TAG", path.read_text())
         if path.suffix == ".md":
             text = "```".join(text.split("```")[1::2])
+        elif path.suffix == ".py":
+            text = _code_of(text)
         found.add((path.relative_to(root).as_posix(), text))
     return found
 

@@ -41,6 +41,8 @@ class ChangeTests(SynchronousTestCase):
             (GUIDE, "Run:\n```sh\nup\n```\n", "Type:\n```sh\nup\n```\nDone.", "systemd"),
             (GUIDE, "```sh\nup\n```", "```sh\ndown\n```", "systemd compose"),
             ("kvtwist/tap.py", "a", "b", "systemd compose kubernetes"),
+            ("kvtwist/tap.py", "def f():\n a = 1", "def f():\n 'x'\n a = 1 # y\n 'z'", "systemd"),
+            ("kvtwist/tap.py", "a = '# x'", "a = '# y'", "systemd compose kubernetes"),
             ("kvtwist/core/ring.py", "a", "b", "systemd"),
         ):
             self.assertEqual(self.parts(*change), parts, change)
