@@ -18,6 +18,10 @@ def probed(bytes_per_second):
     return [LinkReport(bytes_per_second=bytes_per_second)] * 2
 
 
+def loaded(*loads):
+    return [LinkReport(bytes_per_second=FAST, load_bytes_per_second=each) for each in loads]
+
+
 class LinkJudgeTests(SynchronousTestCase):
     def setUp(self):
         self.judge, self.now = LinkJudge(), 0.0
@@ -64,6 +68,39 @@ class LinkJudgeTests(SynchronousTestCase):
         own = LinkSample(bytes_per_second=NARROW)
         self.assertEqual(self.state_after(60, own, [OK, *probed(FAST)[:1]]), "trial")
         self.assertEqual(self.state_after(3600, own, probed(FAST)), "slow")
+
+    def test_it_gets_a_chance_after_five_quiet_minutes_and_the_next_after_an_hour(self):
+        own, quiet = LinkSample(bytes_per_second=NARROW), loaded(NARROW // 2, 1)
+        for seconds in (300, 3600, 3600):
+            self.begin_trial()
+            self.assertEqual(self.state_after(seconds - 1, own, quiet), "slow")
+            self.assertEqual(self.state_after(1, own, quiet), "ok")
+
+    def test_a_repair_needs_no_hour_and_is_a_new_beginning(self):
+        own, quiet = LinkSample(bytes_per_second=NARROW), loaded(1, 1)
+        for seconds, sample in ((300, own), (21, LinkSample(bytes_per_second=FAST)), (300, own)):
+            self.begin_trial()
+            self.assertEqual(self.state_after(seconds, sample, quiet), "ok")
+
+    def test_a_moment_of_load_begins_the_quiet_again(self):
+        own, quiet = LinkSample(bytes_per_second=NARROW), loaded(1, 1)
+        self.begin_trial()
+        self.state_after(200, own, quiet)
+        self.state_after(0.5, own, loaded(1, NARROW // 2 + 1))
+        self.assertEqual(self.state_after(299, own, quiet), "slow")
+        self.assertEqual(self.state_after(1, own, quiet), "ok")
+
+    def test_what_is_never_quiet(self):
+        cases = {
+            "a member of 0.10.0 may serve readers": (LinkSample(0, 0, 0, 0, NARROW), loaded(1, 0)),
+            "a long round trip": (LinkSample(500, 0, 0, 0, NARROW), loaded(1, 1)),
+            "no probe has ended": (LinkSample(), loaded(1, 1)),
+            "no other member is alive": (LinkSample(0, 0, 0, 0, NARROW), []),
+        }
+        for case, (own, others) in cases.items():
+            self.setUp()
+            self.begin_trial()
+            self.assertIn(self.state_after(700, own, others), ("trial", "slow"), case)
 
     def test_a_long_round_trip_is_slow_at_any_rate(self):
         self.begin_trial()

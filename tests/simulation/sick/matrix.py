@@ -3,6 +3,9 @@
     python -m tests.simulation.sick [--seed N] [--release 0.9.0] [ROW[/PLACE[/LAYOUT]] ...]
 
 The seed draws the severity and the onset of each cell. The exit code is 1 if a check fails.
+
+Loss is random, so a leader with a lossy link may hand over late with any seed. Such a cell is only
+*late*, and the row passes if few of many seeds are. The name ``quota`` chooses those seeds.
 """
 
 import argparse
@@ -24,6 +27,10 @@ from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, RETURN, R
 COMPARED_RELEASE = "0.9.0"
 EQUAL_SECONDS = 1800.0
 LAYOUTS = ("one", "each")
+QUOTA_ROW, QUOTA_SEVERITY, QUOTA_SECONDS = "lossy-link", 0.87, 13.0
+"""The leader loses 16 % of its packets."""
+QUOTA_SEEDS, QUOTA_LATE_MAX = 60, 5
+LATENESS = {"calls succeed", "locks are kept"}
 _IN_RELEASE = """import json, sys
 sys.path.append(sys.argv[1])
 from tests.simulation.campaign import be_silent
@@ -47,6 +54,17 @@ def plans(seed, seconds=0.0, severity=None):
     return [long._replace(seconds=seconds or EQUAL_SECONDS), *found]
 
 
+def quota_plans(seed):
+    seeds = range(seed + 1, seed + 1 + QUOTA_SEEDS)
+    return [Plan(QUOTA_ROW, "leader", "one", each, QUOTA_SECONDS, QUOTA_SEVERITY) for each in seeds]
+
+
+def verdict(plan, failed):
+    """Return "FAILED", "late" or nothing for a cell that has *failed* these checks."""
+    is_by_quota = (plan.row, plan.place) == (QUOTA_ROW, "leader")
+    return "" if not failed else "late" if is_by_quota and {*failed} <= LATENESS else "FAILED"
+
+
 def run_in(python, plan):
     """:param python: the command of a release; ``None`` for today's package."""
     if python is None:
@@ -68,7 +86,9 @@ def report(plan, result, released, is_verbose):
     failed, late = failed_checks(plan, result, released), late_failures(plan, result)
     moves = sorted(round(each, 1) for times in result.moves.values() for each in times)
     notes = [f"{COMPARED_RELEASE}: {late_failures(plan, released)}"] if released else []
-    notes += [f"FAILED: {', '.join(failed)}"] if failed else []
+    notes += (
+        [f"{verdict(plan, failed)} with seed {plan.seed}: {', '.join(failed)}"] if failed else []
+    )
     print(
         f"{plan!s:42}{result.severity:8.2f}{result.calls:7}{len(result.failures) - late:7}"
         f"{late:7}{len(result.lost_locks):7}{len(moves):7}  {'; '.join(notes)}",
@@ -80,7 +100,7 @@ def report(plan, result, released, is_verbose):
         print(f"  lost locks at {[round(each, 1) for each in result.lost_locks]}")
         for text, same in groupby(sorted(result.statuses), lambda each: each[2]):
             print(f"  {next(same)[0]:6.1f} {text}")
-    return bool(failed)
+    return verdict(plan, failed)
 
 
 def main(arguments):
@@ -97,19 +117,25 @@ def main(arguments):
     asked = parser.parse_args(arguments)
     if not (0 <= (asked.severity or 0) <= 1 and 0 <= asked.seconds <= 1e6 and asked.jobs > 0):
         parser.error("the severity must be from 0 to 1, and seconds and jobs must be positive")
-    chosen = everything = plans(asked.seed, asked.seconds, asked.severity)
+    everything, quota = plans(asked.seed, asked.seconds, asked.severity), quota_plans(asked.seed)
+    chosen = everything + quota
     if asked.cells:
         chosen = []
         for name in asked.cells:
             found = [each for each in everything if f"{each}/".startswith(f"{name}/")]
+            found = quota if name == "quota" else found
             chosen += found or parser.error(f"there is no cell {name}: see --help")
     be_silent()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
     print(f"{'cell':42}severity  calls  early   late  locks  moves")
     runner = partial(run, python_of(asked.release), python_of(COMPARED_RELEASE))
     with in_parallel(runner, chosen, min(asked.jobs, len(chosen))) as results:
-        failures = sum(
-            report(plan, *found, asked.verbose) for plan, found in zip(chosen, results, strict=True)
-        )
+        pairs = zip(chosen, results, strict=True)
+        verdicts = {plan: report(plan, *found, asked.verbose) for plan, found in pairs}
+    failures = [*verdicts.values()].count("FAILED")
+    if quota[0] in verdicts:
+        late = sum(verdicts[each] == "late" for each in quota)
+        print(f"{late} of {QUOTA_SEEDS} seeds of the quota are late; {QUOTA_LATE_MAX} may be")
+        failures += late if late > QUOTA_LATE_MAX else 0
     print(f"{failures} of {len(chosen)} cells FAILED" if failures else "passed")
     return int(bool(failures))
