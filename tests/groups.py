@@ -37,6 +37,8 @@ ISOLATED = (
     "tests.processes.test_systemd_scripts.",
     "tests.processes.test_unnamed_cluster.",
 )
+ALWAYS_QUICK = ("tests.simulation.raft.test_simulation.BatchTests.test_batch",)
+"""They are worth their seconds after every change."""
 REAL_TIME = (
     "tests.chaos.test_network.",
     "tests.client.test_direct_gets.",
@@ -71,6 +73,6 @@ def group_of(name: str, slow: Mapping[str, float]) -> str:
         return "interop"
     if name.startswith(PROCESSES):
         return "processes"
-    if name in slow:
+    if name in slow and name not in ALWAYS_QUICK:
         return "processes" if name.startswith(REAL_TIME) else "slow"
     return "quick"
