@@ -209,19 +209,36 @@ class AbandonedWrites:
         return Abort(self._runner, command, arguments, group.deadline, seconds, attempts)
 
     def _abort_ended(self, result: object, group: _SessionWrites, seq: int) -> None:
+        """Handle the end of the abort of *seq*, and start the next aborts of its session.
+
+        An answer or a refusal by the session shows which writes can no longer be applied. The
+        client forgets these writes, which frees the writes that wait for them. Any other error
+        fails the waiting writes, unless the abort has only timed out and a waiting write has more
+        time.
+        """
         abort, error = group.aborts.pop(seq), None
         if isinstance(result, Failure):
             log_if_bug(result)
+            # An abort counts as a write with an unknown outcome, so its final error wraps the
+            # node's error.
             error = getattr(result.value, "__cause__", None) or abort.last_error or result.value
         if error is None:
+            # Without stored marks, as through a gateway, each abandoned write costs an abort. So
+            # fail the waiting writes that have less time left than this abort took. Only an abort
+            # without retries shows how long a write takes.
             if seq in group.writes and not (abort.attempts or self.are_marks_stored):
                 self._fail_late_waits(group.writes[seq], 2 * self._seconds() - abort.sent_at)
+            # A stored mark may have removed *seq* already.
             self._forget(group, group.writes.keys() & {seq})
         elif isinstance(error, SessionRefused) and error.reason == "unknown":
+            # The session has expired, so the partition refuses all its writes.
             self._forget(group, [*group.writes])
         elif isinstance(error, SessionRefused) and error.reason == "below_mark":
+            # The partition's mark is above *seq*, so it refuses the earlier seqs too.
             self._forget_below(group, seq + 1)
         elif not abort.end_seconds <= self._seconds() < group.deadline:
+            # Give up until another write asks for the aborts. The exception is an abort that has
+            # timed out after a later write has extended the deadline: the last line repeats it.
             group.deadline = 0.0
             keys = [key for write in group.writes.values() for key in write.keys]
             _end_waits([self._by_key[key] for key in keys], error)

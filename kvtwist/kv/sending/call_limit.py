@@ -104,16 +104,24 @@ class CallLimit:
         self._timeouts.forget(self)
 
     def _drain(self) -> None:
-        if self._is_draining:  # a call can end at once
+        """Admit the waiting calls in the order of their arrival, until the limit has no room.
+
+        A call that has ended is dropped, and a call with too little time left for an answer fails
+        unsent. Neither needs a place, so both leave the queue even if the limit is full.
+        """
+        # An admitted call can end at once, and call this method again. The running loop goes on.
+        if self._is_draining:
             return
         self._is_draining, now = True, self._timeouts.seconds()
         while self._waiting and not self._links.is_stopped:
             limit, (call, deadline, timeout, turn) = self._limit, self._waiting[0]
+            # Without a limit, no node refuses calls, so every call is admitted.
             is_late = limit is not None and deadline - now < limit.reserve_seconds(now, timeout)
             if not (is_late or turn.called):
                 if limit is not None and not limit.has_room(now, self._began.values()):
                     break
                 self._began[call], self._timeout[call] = now, timeout
+            # Update the queue before the call resumes, because its code runs at once.
             self._waiting.popleft()
             if is_late and not turn.called:
                 turn.errback(Unavailable(BUSY_TEXT))

@@ -40,24 +40,32 @@ class ClusterChoice:
     async def any_link(
         self, seconds: float, failed: Link | None = None, deadline: float = inf
     ) -> Link:
-        """As `Links.any_link`, but never a link to a cluster that is outvoted.
+        """Return a connected link as `Links.any_link` does, but never to an outvoted cluster.
 
-        :raises NotSent: also when no cluster has a majority. The error names them all.
+        If the cluster is still to be chosen, the nodes vote and the majority wins. A client that
+        replaces another client has a stricter rule (`_former_or_successor`).
+
+        :raises NotSent: also when no cluster has a majority. The error names all clusters.
         """
         links = self._links
         link = await links.any_link(seconds, failed)
+        # No vote is needed if the cluster is known, the user has named it, or there is only one
+        # address.
         if links.cluster_id or links.expected_id or len(links.dialled()) == 1:
             return link
         votes = await self._collect_votes(deadline)
         chosen, clusters = majority(votes), disagreement(votes)
         if links.former_id:
             chosen = self._former_or_successor(votes)
+        # `clusters` describes the disagreement, and is empty if all nodes agree.
         if clusters and not chosen:
             raise NotSent(ambiguous(clusters))
+        # Each retry votes again, so log the same disagreement only once.
         if clusters and clusters != self._reported:
             self._reported = clusters
             links.log.report("the addresses", f"lead to {clusters}: this client uses {chosen[:8]}")
         agreeing = [links.link_to(each.address) for each in votes if each.cluster_id == chosen]
+        # If no node has a cluster yet, there are no votes, and any link will do.
         return link if link in agreeing or not agreeing else links.draw(agreeing)
 
     def _former_or_successor(self, votes: list[Vote]) -> str:

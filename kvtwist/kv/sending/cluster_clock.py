@@ -66,6 +66,12 @@ class ClockReader:
         """When the oldest reading of this attempt was requested."""
 
     async def read(self, trace: Trace, key: bytes, timeout_seconds: float) -> Bounds | None:
+        """Return bounds of the cluster's wall clock in seconds, from the replicas of *key*.
+
+        Each attempt asks all replicas, or one gateway. Readings from a majority give the result.
+        Otherwise the result is ``None`` if a node is too old to tell its time. After other errors,
+        the attempt is repeated until the deadline.
+        """
         runner = self._runner
         deadline = runner.seconds() + timeout_seconds
         for failures in count():
@@ -74,9 +80,11 @@ class ClockReader:
             # In a cluster in memory, only the owner has the key.
             replicas = partition.replicas if known.settings.durable else partition.replicas[:1]
             asks = [partial(self._ask_replica, each) for each in replicas]
+            # Gateways have no replicas, so the clock of one gateway counts.
             if known.engine:
                 asks = [partial(self._ask_gateway, partition)]
-            # While a replica moves, the row has the old and the new one.
+            # While a replica moves, the row has both the old and the new replica. That must not
+            # raise the majority.
             needed = majority(min(len(asks), known.replicas_in_force or len(asks)))
             transit = transit_seconds(*runner.links.connected_links())
             seconds = attempt_seconds(failures, deadline - runner.seconds(), transit)
@@ -89,9 +97,11 @@ class ClockReader:
                 # A reading has aged if the call has waited for a silent node.
                 drift = DRIFT * (now - self._oldest_seconds)
                 return now + low - drift, now + high + drift
+            # A retry does not help with a node that lacks `ReadClock`.
             if any(isinstance(each, UnknownCommand) for each in errors):
                 return None
             trace.note_failure(failures + 1, partition.number, None, errors[-1])
+            # The replicas may have moved to other members.
             runner.leaders.maps.look_for_changes()
             if not await runner.pause(failures, deadline):
                 raise runner.final_error(errors[-1], timeout_seconds)

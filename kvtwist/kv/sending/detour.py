@@ -119,20 +119,32 @@ class Detour:
             self.stop()
 
     async def _find_relay(self) -> Address:
-        """The IP address of a node that agrees. Each attempt asks another one."""
+        """Return the IP address of a node that agrees to relay a tunnel to the member.
+
+        Each attempt takes the next node, spares it if it is busy, and asks it for a dry run. Then
+        the attempt checks that the tunnel is still needed.
+
+        :raises NotSent: if this attempt should open no tunnel. The tunnel's link tries again later.
+        """
         relays, self._attempts = self._relays(), self._attempts + 1
+        # A quiet node may be frozen, so ask it only if all nodes are quiet.
         relays = [each for each in relays if not each.is_quiet] or relays
         if not relays:
             raise NotSent("no other node can be reached")
         relay = relays[self._attempts % len(relays)]
+        # If a member that was reachable fails, all its clients ask at once, which would add to an
+        # overload. A member that was never reached directly may have no other way.
         if self._was_direct and relay.is_busy and self._attempts % BUSY_TRY_EVERY:
             raise NotSent("the other nodes are overloaded")
         resolved = relay.resolved  # its connection may end during the waits
         seconds = DRY_RUN_SECONDS + transit_seconds(relay)
         await relay.call(Tunnel, {"member": self._member, "dry_run": True}, seconds)
         if self._was_direct and not self._direct.is_quiet:
-            # It has probably restarted, and the relay was first to notice.
+            # The relay reaches the member, so the member has probably restarted, and the relay was
+            # first to notice. Give the direct link time to reconnect.
             await self._direct.when_attempt_ended(DEFAULT_TIMES.reconnect_max_seconds)
+        # During the waits, the route may have found a link, or the member's address may have
+        # answered.
         if not self._member or self._is_direct_near():
             raise NotSent("no tunnel is needed")
         self.relay = relay.address

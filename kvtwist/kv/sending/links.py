@@ -260,11 +260,17 @@ class Links:
             route.move(self.link_to(member.address))
 
     def drop_unused(self) -> None:
-        """Drop the routes of former members, and the links to addresses that members have left,
-        once they are down. The links that the user has named stay."""
+        """Drop the routes of former members, and then the links that nothing needs any more.
+
+        A link is dropped once it is down, unless the user has named its address, or a route or a
+        member has that address.
+        """
+        # Without a map, the client cannot tell who is a member.
         if self.followed is None:
             return
         for key, route in [*self._routes.items()]:
+            # A former member keeps its route only while its own address may lead to it. It gets no
+            # tunnel and no borrowed link.
             if key not in self._members and (route.is_down or route.link is not route.direct):
                 self._routes.pop(key, route).stop()
         used = {*self.named, *(each.address for each in self._routes.values())}
@@ -279,14 +285,22 @@ class Links:
             route.stop()
 
     def redial_misled(self) -> None:
-        """Look a member's host name up again if it has led to another member: DNS may have lagged.
-        The link stays while it is the client's way to that one, or the other way is quiet."""
+        """Disconnect each link whose host name has led to the wrong member, to look the name up
+        again.
+
+        DNS may have lagged behind a move. The link stays connected if a member's route uses it, or
+        if the member that answers there has no other connection that answers pings. Otherwise the
+        client would lose its only working connection to that member.
+        """
         used = [each.link for each in self.all() if each.member and each.connection]
         reached = {each.member for each in self.all() if each.connection and not each.link.is_quiet}
         for route in self.all():
             link = route.direct
             theirs = link.handshake
+            # A link that works and leads to the right member is in `used`.
             is_spare = theirs is not None and theirs.name in reached and link not in used
+            # An anonymous route accepts any node, and an IP address would lead to the same node
+            # again.
             if is_spare and route.member and is_name(route.address.host):
                 link.disconnect("its name has led to another member")
 
@@ -307,7 +321,13 @@ class Links:
         self.check_calls(link)
 
     def _link_changed(self, link: Link) -> None:
+        """Update the routes and wake the waiting callers, after *link* has connected or failed.
+
+        In order: report a new connection, log the change, let all routes choose their links again,
+        dial all members if no direct connection is left, and wake the callers.
+        """
         if link.connection is not None:
+            # This comes before any route can send a request on the new connection.
             self.on_open()
             self._expiry.check(self.log, self.freezes.wall_seconds())
         if self.log.wants_debug and not self.is_stopped:
@@ -315,14 +335,20 @@ class Links:
             news = "is open" if link.connection else f"is down: {link.trouble}"
             self.log.debug(f"the {kind} to {link.address}", news)
         for route in self.all():
+            # The log names members, and several routes can share this address.
             if link.connection is None and route.direct is link:
                 self._connection_log.attempt_failed(route)
         self._choose_all()
         if link.connection is None and self.followed is not None and not self._relays():
-            for member in self.followed.members:  # one that has led nothing may be the last
+            # Links are made on demand, so a member that has led nothing may have no link yet. It
+            # may be the last member within reach.
+            for member in self.followed.members:
+                # `to` refuses if the client is closed, or lacks a certificate for that address.
                 with suppress(NotSent):
                     self.to(member)
         if link.connection is not None:
+            # These callers wait for a connection. `notify` wakes the callers that wait for any
+            # change.
             _wake(self._waiting)
         self.notify()
 

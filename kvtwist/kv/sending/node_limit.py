@@ -133,18 +133,31 @@ class NodeLimit:
         request.on_attempt_end = self._leave
 
     def _leave(self, request: Request, outcome: Outcome) -> None:
+        """Free the place of *request*, learn from the *outcome* of its attempt, and send others.
+
+        A refusal for overload lowers the limit, and queues the request again in its old position.
+        An answer adapts the limit to its latency. A write that may have been applied fails the
+        earlier waiting writes that would overwrite it.
+        """
         now = self._timeouts.seconds()
         seconds = now - self._sent_at.pop(request)
         was_short = request in self._short
         self._short.discard(request)
         if isinstance(outcome, KvtwistError) and is_busy(outcome):
+            # An attempt from before this limit had too little time for a busy node, so its refusal
+            # says little. Such refusals stop lowering the limit at two places. With a lower bound,
+            # one burst of them would make the client pause; with a higher bound, the client would
+            # keep overloading the node.
             shrinks = self._limit.places > 2 or not was_short
             self._limit.refused(now, seconds, request.allowed_seconds, shrinks)
             self.wait(request)
             return
+        # A dict is an answer. A failed condition also shows that the node has served the request.
         if isinstance(outcome, (dict, *CONDITION_ERRORS)):
             self._limit.answered(now, seconds, request.allowed_seconds, self.has_waiting)
         if isinstance(outcome, dict | OutcomeUnknown) and self.has_waiting:
+            # If an earlier write were sent now, it could undo this later write. A write with an
+            # unknown outcome stays: it cannot fail as not done, and needs a retry for its result.
             overtaken = [
                 each
                 for each in self._conflicts_before(request)

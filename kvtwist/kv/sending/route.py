@@ -102,17 +102,24 @@ class Route:
         self.detour.move(direct)
 
     def choose(self, others: Iterable[Link], cluster_id: str) -> None:
-        """Take the best link. Call it after each change of a link or of the map.
+        """Set `link` and `connection` to the best way to the member, after a link or the map
+        changed.
+
+        A `kept` connection stays while it leads to the member. Otherwise the route takes the first
+        link that does: the direct link, one of *others*, or the tunnel. Quiet links come last.
 
         :param cluster_id: the member's; empty if the client has no map yet.
         """
         if self._is_stopped:
             return
         self._cluster_id = cluster_id
+        # A backup needs its `kept` connection, because the node ties its views to that connection.
         if self.kept is None or self.kept is not self.link.connection or not self._fits(self.link):
+            # An anonymous route means whichever node is at its address, so it borrows no link.
             links = [self.direct, *others, self.detour.link] if self.member else []
             fitting = [each for each in links if each and self._fits(each)]
             self.link = min(fitting, key=lambda each: each.is_quiet, default=self.direct)
+        # The default link may lead to another node, which must get no request for this member.
         self.connection = self.link.connection if self._fits(self.link) else None
         self._was_connected = self._was_connected or self.connection is not None
 

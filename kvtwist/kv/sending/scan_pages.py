@@ -158,19 +158,30 @@ class ScanPages:
     async def _ask(
         self, read: _Read, route: Route, numbers: Sequence[int], seconds: float
     ) -> Sequence[Paged]:
+        """Ask the node of *route* for the next page of each partition in *numbers*.
+
+        One `ScanMany` asks for all pages. It tells a busy node whether to prefer the request, and
+        how long the caller waits. A node that lacks `ScanMany` gets one request for each partition.
+        """
         bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
+        # First pages have no bounds, so the argument is left out.
         arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
         is_refusing = self._limit.is_refusing
+        # A busy node prefers a continued request, so that reads which have begun are completed.
+        # After a refusal, only a read that has a page counts as begun.
         is_continued = read.has_page if is_refusing else read.has_answer
         if is_continued:
             arguments = arguments | {"is_continued": True}
         if is_refusing:
+            # Keep a busy node from reading pages for a caller that has given up.
             arguments = arguments | {"timeout_ms": _timeout_ms_under_overload(seconds)}
         try:
             pages = await ask_for_pages(self._calls, route, ScanMany, arguments, numbers, seconds)
         except UnknownCommand:
+            # The node runs 0.3.0 or older. The loop below asks it.
             pages = []
         except KvtwistError as error:
+            # A refusal for overload lowers the client's limit of calls for many keys.
             if is_busy(error):
                 self._limit.note_refusal(read)
             raise

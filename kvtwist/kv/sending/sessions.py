@@ -470,10 +470,15 @@ class WriteAttempts:
             self._arguments = None
 
     def classify_error(self, command: type[amp.Command], error: KvtwistError) -> KvtwistError:
-        """Decide what the error of one attempt means for the write.
+        """Decide whether a write may be sent again after the *error* of one attempt.
 
         An error says nothing about the earlier attempts. If one of them may have been carried out,
         the write's outcome can be unknown although this attempt was refused.
+
+        Without a session, only an error that proves the write undone allows a retry. In a session,
+        an unknown outcome, a new generation and any retryable error allow a retry with the same
+        seq. If the session is refused, the write starts again in another session, unless its
+        outcome is unknown. All other errors are final.
 
         :returns: *error*, if the client may send the write again.
         :raises KvtwistError: the final error of the write.
@@ -484,9 +489,12 @@ class WriteAttempts:
             if not (isinstance(error, WrongGeneration) or is_retryable(command, error)):
                 raise error
         elif isinstance(error, OutcomeUnknown):
+            # A retry is safe, because the partition applies each seq at most once.
             self.is_unknown = True
         elif isinstance(error, WrongGeneration):
-            # The number comes from the wire. As `Any`, because compiled code trusts the type int.
+            # The partition has refused the generation in the request id, so the retry uses the new
+            # generation. That number comes from the wire, and must fit into the id. As `Any`,
+            # because compiled code trusts the type int.
             received: Any = error
             if type(received.generation) is int and 0 <= received.generation <= U64_MAX:
                 session.generation = received.generation
@@ -494,6 +502,8 @@ class WriteAttempts:
             if isinstance(error, SessionRefused):
                 self._sessions.forget(session)
                 self.end()
+            # The session stores a failed condition as the write's answer, so that error is certain.
+            # Any other error leaves open what an earlier attempt has done.
             if self.is_unknown and not isinstance(error, CONDITION_ERRORS):
                 raise_from(
                     OutcomeUnknown(
@@ -502,6 +512,7 @@ class WriteAttempts:
                     ),
                     error,
                 )
+            # No attempt was carried out, so another session may take over from a refused session.
             if not isinstance(error, SessionRefused):
                 raise error
         return error

@@ -197,7 +197,12 @@ class Window:
             self._drain()
 
     def answered(self, sent_at: float, weight: int) -> None:
-        """Learn from the latency of an attempt.
+        """Learn from the latency of an attempt that was sent at *sent_at*, and resize the window.
+
+        Answers that show nothing about the load are ignored. The others update the estimates of the
+        latency, and end a congestion if they are within the *target*: the lowest latency plus the
+        allowed queueing, or the time for slow disks. The window shrinks after an answer above the
+        target, and grows after a faster answer only if requests wait.
 
         In one round trip the limit doubles at most, and halves at most.
         """
@@ -207,11 +212,16 @@ class Window:
         if seconds < self._calm_seconds and not self._waiting:
             return  # nearly all answers: there is nothing to learn
         self.trouble = None
+        # The client's own event loop may have stalled.
         if seconds > PAUSE_SECONDS_MIN and windows.timeouts.was_paused_since(sent_at):
             return  # it says nothing about the cluster
+        # Sample only requests that did not overlap, so that one stall cannot raise both samples.
         if sent_at >= self._sampled_at:
             self._usual_seconds = min(seconds, self._sample_seconds)
             self._sample_seconds, self._sampled_at = seconds, now
+        # The estimate rises at once, so that timeouts grow before attempts fail. It falls by a
+        # tenth of the difference. A larger part would let a few fast answers shorten the timeouts,
+        # and a smaller part would shed requests for longer after a stall.
         if seconds > self.latency_seconds:
             self.latency_seconds = seconds
         else:
@@ -220,19 +230,26 @@ class Window:
             self._base_seconds = seconds
         target_seconds = self._base_seconds + windows.queueing_seconds
         if seconds > target_seconds:
+            # Ask whether slow disks are the cause. A smaller window would not help then.
             windows.on_slow_answer()
         target_seconds = max(target_seconds, self.disk_seconds)
         if seconds <= target_seconds:
             self._is_congested = False
+        # The shortcut at the top is allowed only when the estimates need no more updates.
         is_calm = not self._is_congested and self.latency_seconds < windows.calm_seconds
         self._calm_seconds = windows.calm_seconds if is_calm else 0.0
+        # A window that nobody waits for does not grow, since no load has tested a higher limit.
         if seconds > target_seconds or self._waiting:
             if self.limit <= START_MIN:  # this client is not the cause: a disk may be slower now
                 self._base_seconds = min(
                     (self._base_seconds + seconds) / 2, windows.base_seconds_max
                 )
-            # The last term favours small windows, so clients converge to equal shares.
+            # An answer that is `scale_seconds` below the target adds a whole place. A larger scale
+            # reacts more slowly, and a smaller scale makes the limit swing.
             scale_seconds = min(target_seconds, 2 * windows.queueing_seconds)
+            # The last term favours small windows, so clients converge to equal shares. A larger
+            # term holds the latency further above the target, and a smaller term converges more
+            # slowly.
             step = (target_seconds - seconds) / scale_seconds + 0.25 / self.limit
             self._resize(weight * max(-0.5, min(1.0, step)))
 
