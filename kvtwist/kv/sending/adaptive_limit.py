@@ -15,12 +15,22 @@ from kvtwist.wire.connection.budget import ITERATION_SECONDS
 from kvtwist.wire.connection.calls import BUSY_SECONDS
 
 LIMIT_MIN: Final = 1 / 8
+"""The lowest limit, at which the client pauses for seven latencies after an attempt. With a higher
+floor, many clients together still overload a node. A lower floor makes the pauses longer."""
 PAUSE_SECONDS_MAX: Final = 2.0
+"""The longest pause between attempts, before jitter. A longer pause notices the end of an overload
+later. A shorter pause relieves the node less."""
 PROMPT_SECONDS_MAX: Final = 0.5
+"""An answer within this time is prompt, unless the caller's timeout is short. With more, the limit
+grows quickly at a node that is still overloaded. With less, it recovers slowly."""
 CALM_SECONDS: Final = 5.0
-"""The limit doubles in each round trip while answers are prompt, or so long after a refusal."""
+"""The limit doubles in each round trip while answers are prompt, or so long after a refusal. With a
+shorter time, the limit grows back into the overload. With a longer time, it stays low after the
+overload has ended."""
 PLACE_SECONDS_MIN: Final = 1.5
-"""An attempt keeps its place for so long, or for `LATENCIES_TO_ANSWER` if that is longer."""
+"""An attempt keeps its place for so long, or for `LATENCIES_TO_ANSWER` if that is longer. With
+less, attempts that still load the node are not counted. With more, an attempt that waits for a lock
+delays others for longer."""
 
 
 class AdaptiveLimit:
@@ -39,13 +49,21 @@ class AdaptiveLimit:
     def refused(self, now: float, seconds: float, timeout: float, shrinks: bool = True) -> None:
         self._refused_at, self._latency_seconds = now, max(seconds, self._latency_seconds)
         if shrinks:
+            # A refusal costs one place, but at most half the limit. A larger step would leave the
+            # node idle after a burst of refusals, and a smaller step would prolong the overload.
             self._resize(-min(1.0, self.places / 2), now, seconds, timeout)
 
     def answered(self, now: float, seconds: float, timeout: float, has_waiting: bool) -> None:
+        # The estimate falls by at most a quarter for each answer. A faster fall would send calls
+        # that have too little time, and a slower fall would shed calls that have enough.
         self._latency_seconds = max(seconds, 0.75 * self._latency_seconds)
         if not has_waiting and self.places >= 1:
             return
         prompt_seconds = min(PROMPT_SECONDS_MAX, TIMEOUT_PART * timeout)
+        # Unless answers are prompt, the limit moves by quarters: larger steps would make it swing,
+        # and smaller steps would adapt slowly. It shrinks from twice the prompt time: a lower
+        # threshold costs throughput, and a higher threshold leaves the shrinking to refusals. Below
+        # two places, only refusals lower it, so slow answers alone cause no pauses.
         if seconds < prompt_seconds or now > self._refused_at + CALM_SECONDS:
             change = 1.0
         elif seconds > 2 * prompt_seconds and self.places >= 2:  # refusals would be next
@@ -74,11 +92,15 @@ class AdaptiveLimit:
         seconds = min(RESERVE_SECONDS, TIMEOUT_PART * timeout)
         if self.is_refusing(now):
             seconds = max(seconds, LATENCIES_TO_ANSWER * self._latency_seconds)
+        # With more than half, calls would be shed after hardly any wait. With less, more calls
+        # would be sent too late for a slow answer.
         return min(timeout / 2, seconds)
 
     def _resize(self, change: float, now: float, seconds: float, timeout: float) -> None:
         self.places = max(LIMIT_MIN, self.places + change)
         if self.places < 1:
             pause = max(seconds, ITERATION_SECONDS) * (1 / self.places - 1)
+            # A pause above a third of the timeout would leave a waiting call little time. A lower
+            # cap would relieve the node less. The jitter keeps clients from resuming together.
             pause = min(pause, PAUSE_SECONDS_MAX, timeout / 3)
             self._paused_until = now + pause * (0.5 + self._random())

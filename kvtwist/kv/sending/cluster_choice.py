@@ -23,7 +23,8 @@ from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.link import Link
 
 WAIT_SECONDS: Final = 0.5
-"""Counted from the first answer. A call spends at most half of the time that it has left on it."""
+"""How long the client waits for votes after the first answer. With a longer wait, a silent address
+delays the first call more. With a shorter wait, a fast node of the wrong cluster can win."""
 
 
 class ClusterChoice:
@@ -87,6 +88,8 @@ class ClusterChoice:
         wait_seconds = WAIT_SECONDS + transit_seconds(*links.connected_links())
         while not links.is_stopped:
             votes, missing = ballot.count()
+            # A call spends at most half of its time on the vote. With more, it could not finish
+            # afterwards. With less, a call with a short timeout would decide on fewer votes.
             share_seconds = (min(deadline, self._earliest_deadline()) - began) / 2
             left_seconds = began + min(wait_seconds, share_seconds) - links.timeouts.seconds()
             if not missing or majority(votes, missing) or left_seconds < 0.001:

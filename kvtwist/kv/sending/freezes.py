@@ -9,7 +9,8 @@ from typing import Any, Final
 from twisted.internet.interfaces import IReactorCore
 
 FREEZE_SECONDS_MIN: Final = 5.0
-"""A shorter gap may be a busy event loop."""
+"""A longer gap between two counts is a freeze. With a lower threshold, a busy event loop counts
+too, and costs new sessions. With a higher threshold, more restored snapshots go unnoticed."""
 
 
 class Freezes:

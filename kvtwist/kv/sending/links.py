@@ -50,7 +50,9 @@ from kvtwist.wire.tls import Tls
 LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX))
 """A client reads the largest values that any node can be configured to accept."""
 TIMES = LinkTimes(hello_retry_factor=3.0)
-"""Clients that all give up on a slow node and dial again would keep it busy."""
+"""After a timeout, the next handshake gets three times as long. With a lower factor, clients that
+all give up on a slow node and dial again keep it busy. With a higher factor, an attempt at a frozen
+node lasts longer."""
 
 LIBRARY = f"kvtwist {__version__}"
 """How a client names itself in its handshakes."""
@@ -285,8 +287,7 @@ class Links:
             route.stop()
 
     def redial_misled(self) -> None:
-        """Disconnect each link whose host name has led to the wrong member, to look the name up
-        again.
+        """Disconnect each link whose host name has led to the wrong member, for a new DNS lookup.
 
         DNS may have lagged behind a move. The link stays connected if a member's route uses it, or
         if the member that answers there has no other connection that answers pings. Otherwise the
@@ -486,6 +487,8 @@ class Links:
         return items[int(self._random() * len(items)) % len(items)]
 
     def jittered(self, seconds: float) -> float:
+        # At least half of the pause remains. A narrower range would let clients retry together, and
+        # a wider range would allow retries with hardly any pause.
         return seconds * (1 + self._random()) / 2
 
     def unreachable(self) -> NotSent:

@@ -20,7 +20,9 @@ from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.kv.sending.request import Request
 
 REPORT_SECONDS: Final = 5.0
-"""A coordinator's report counts for so long, or until a transaction commits in the partition."""
+"""A coordinator's report counts for so long, or until a transaction commits in the partition. With
+a shorter time, blocked transactions return to the windows of other writes during an outage. With a
+longer time, they stay apart for longer after it."""
 
 
 class Outages:

@@ -102,8 +102,7 @@ class Route:
         self.detour.move(direct)
 
     def choose(self, others: Iterable[Link], cluster_id: str) -> None:
-        """Set `link` and `connection` to the best way to the member, after a link or the map
-        changed.
+        """Take the best link to the member. Call this after each change of a link or of the map.
 
         A `kept` connection stays while it leads to the member. Otherwise the route takes the first
         link that does: the direct link, one of *others*, or the tunnel. Quiet links come last.

@@ -32,8 +32,11 @@ from kvtwist.wire.connection.calls import is_busy
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
 PAGES_MAX: Final = 8
-"""Reads in flight, for each queue."""
+"""The reads in flight, for each queue. With more, the pages of many scans wait in the node, where
+their timeouts run. With fewer, concurrent scans need more round trips."""
 OLD_PAGES_AT_ONCE: Final = 16
+"""A node without `ScanMany` is asked for so many partitions at once. With more, one read takes more
+of the connection's requests in flight. With fewer, it needs more round trips."""
 _SEVERAL: Final = -1
 _DEFAULTS: Final = (("keys_only", False), ("reverse", False), ("limit", RECORDS_MAX))
 """Arguments of `ScanMany` that need not be sent."""

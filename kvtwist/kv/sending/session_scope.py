@@ -25,9 +25,15 @@ from kvtwist.kv.sending.links import Links
 from kvtwist.wire.connection.connection import Connection
 
 IDLE_SECONDS_MIN: Final = 10.0
+"""The shortest idle time of a session. With more, a client that reconnects often fills the
+partition with unused sessions. With less, brief rests make it open new sessions."""
 USABLE_PART: Final = 0.9
-"""The client relies on this part of the idle time, because a leader's clock may run faster."""
+"""The client relies on this part of the idle time, because a leader's clock may run faster. With a
+larger part, a session can expire before a retry, whose outcome stays unknown. With a smaller part,
+sessions are replaced earlier."""
 SKIP_CHOICES: Final = 1 << 32
+"""The number of different skips (rule 3). With fewer, two copies of a process more often draw the
+same seq. With more, a session reaches `SEQ_MAX` and is replaced sooner."""
 
 
 class SessionScopes:
@@ -51,6 +57,8 @@ class SessionScopes:
 
         It is the time since the last interruption but one, so a single failover changes nothing.
         """
+        # Twice the write's time lets the session outlive its retries, and admit later writes with
+        # the same timeout. More would keep unused sessions for longer.
         wanted = max(now - self._interrupted_at[0], 2 * (deadline - now), IDLE_SECONDS_MIN)
         return min(wanted, self.idle_seconds_max)
 
@@ -72,7 +80,9 @@ class SessionScope:
             self._scopes.note_interruption(now)
             return False
         end = self._used_at + self._usable_seconds
-        # No session outlives an endless deadline, so half of the longest idle time must do.
+        # No session outlives an endless deadline, so half of the longest idle time must do. A
+        # larger part would replace sessions more often, and a smaller part would cover shorter
+        # outages.
         if end < deadline and end < now + self._scopes.idle_seconds_max / 2:
             return False
         self._used_at = now

@@ -27,8 +27,11 @@ from kvtwist.kv.sending.request import FailedAttempt, Request
 from kvtwist.kv.sending.route import Route
 
 KEY_LETTERS_MAX: Final = 120
+"""The name of a call shows so many letters of its key. More would bloat errors and logs. With
+fewer, keys with a long common prefix look the same."""
 _TOKEN: Final = re.compile(rb"([\w-]{12})[\w-]{20,}")
-"""So long a word may be a session id, so the name of a call shortens it."""
+"""A word of 32 letters or more may be a session id, so the name of a call shows only the first 12.
+Showing more would reveal more of a secret. Matching shorter words would cut ordinary keys."""
 
 _Result = TypeVar("_Result")
 _Error = TypeVar("_Error", bound=BaseException)

@@ -21,6 +21,8 @@ from kvtwist.kv.sending.route import Route
 from kvtwist.wire.amp.codec import Values
 
 SHARERS_MAX: Final = 64
+"""So many watches share one request for their revisions. With more, their long polls reach the node
+in larger bursts, which delay other requests. With fewer, thousands of watches begin more slowly."""
 
 _Key: TypeAlias = tuple[Route, tuple[int, ...]]
 

@@ -41,30 +41,54 @@ A renewal, which is a `Touch` of one version, must not wait behind the client's 
 `kvtwist.kv.sending.blocked_transactions` explains the last kind."""
 
 START_TOTAL = 128
-"""The initial windows of all partitions together. Many clients may start a burst at once."""
+"""The initial windows of all partitions together. Many clients may start a burst at once. With
+larger windows, those bursts time out in the nodes. With smaller windows, a burst needs more round
+trips."""
 START_MIN: Final = 2
-"""No window is smaller. With one place, a put would wait for all round trips of a transaction."""
+"""No window is smaller. With one place, a put would wait for all round trips of a transaction. With
+more places, many clients together could not lower their load enough."""
 RETRYING_MAX: Final = 128
-"""While so much weight of a window is in its retries, it admits no probe."""
+"""While so much weight of a window is in its retries, it admits no probe. Each failed probe joins
+the retries, so a higher limit lets more of them pile up in an outage. With a lower limit, new
+requests more often wait for the backoff of others when the outage ends."""
 QUEUEING_SECONDS: Final = 0.1
-"""A window aims at this much latency above the lowest one."""
+"""A window aims at this much latency above the lowest one. With more, requests wait in the nodes,
+where they can time out with an unknown outcome. With less, ordinary jitter shrinks the window, and
+costs throughput."""
 BASE_SECONDS_MAX: Final = 0.5
-"""A higher latency never counts as that of an idle cluster."""
+"""A higher latency never counts as that of an idle cluster. With a higher bound, a client that
+starts during an overload takes it for normal. With a lower bound, a distant cluster seems
+overloaded."""
 RESERVE_SECONDS: Final = 0.5
-"""A waiting request with less time left is shed."""
+"""A waiting request with less time left is shed. A larger reserve sheds requests that could
+succeed. A smaller reserve sends more writes that end with an unknown outcome."""
 TIMEOUT_PART: Final = 0.1
-"""None of these three times exceeds this part of the client's timeout."""
+"""None of the three times above exceeds this part of the client's timeout. With a larger part,
+queueing and the reserve use up a short timeout. With a smaller part, jitter shrinks the windows of
+a client with a short timeout."""
 SYNCS_PER_WRITE_MAX: Final = 4
-"""A write may wait for an earlier sync, and syncs vary."""
+"""A write may take so many times as long as a sync: it may wait for an earlier sync, and syncs
+vary. With less, a slow disk shrinks the windows in vain. With more, a slow disk hides an
+overload."""
 DISK_TIMEOUT_PART: Final = 0.5
-"""The time that is allowed for slow disks is at most this part of the client's timeout."""
+"""The time that is allowed for slow disks is at most this part of the client's timeout. With a
+larger part, the windows accept latencies near the timeout. With a smaller part, they shrink for
+slow disks."""
 LATENCIES_TO_ANSWER: Final = 3
-"""An answer is expected within so many times the recent latency."""
+"""An answer is expected within so many times the recent latency. A lower factor repeats requests
+that are only slow. A higher factor sheds waiting requests earlier, and leaves a frozen node
+later."""
 IDLE_SECONDS: Final = 1.0
-"""After this time without an answer, what a window has learned about the load is out of date."""
+"""After this time without an answer, what a window has learned about the load is out of date. With
+a longer time, a burst after a rest starts with a limit that may be too high by now. With a shorter
+time, a window must grow again after each brief rest."""
 OLDEST_EVERY: Final = 4
+"""One of so many places goes to the request that has waited longest (rule 4). With a larger number,
+requests with long timeouts wait longer. With a smaller number, more requests with short timeouts
+are shed."""
 SHED_PER_TURN: Final = 500
-"""So many requests are shed in one reactor iteration. Answers must be read in between."""
+"""So many requests are shed in one reactor iteration. Answers must be read in between. A larger
+number delays those answers. A smaller number delays the errors of a long queue."""
 
 
 def weight_of(key_count: int, value_bytes: int) -> int:
@@ -173,6 +197,8 @@ class Window:
         self._arrivals += 1
         self._waiting[self._arrivals] = deadline, (began + deadline) / 2, weight, waiter
         heappush(self._deadlines, (deadline, self._arrivals))
+        # Rebuild the heap when half of its entries are obsolete. Earlier costs more time, and later
+        # more memory.
         if len(self._deadlines) > 2 * len(self._waiting):
             self._deadlines = [each for each in self._deadlines if each[1] in self._waiting]
             heapify(self._deadlines)
@@ -257,6 +283,8 @@ class Window:
         """An attempt has timed out, or found no node with room for it."""
         self.trouble = error
         self._is_congested, self._calm_seconds = True, 0.0
+        # If all attempts in flight fail, the limit halves. A larger step costs throughput after one
+        # fault, and a smaller step prolongs an overload.
         self._resize(-0.5 * weight)
         if isinstance(error, OutcomeUnknown):
             self._windows.on_slow_answer()
@@ -362,6 +390,8 @@ class Windows:
         self.seconds: Callable[[], float] = timeouts.seconds
         part_seconds = max(0.001, TIMEOUT_PART * timeout_seconds)
         self.queueing_seconds = min(QUEUEING_SECONDS, part_seconds)
+        # Faster answers skip the bookkeeping. A larger part would hide a rising latency, and a
+        # smaller part would cost CPU time for more answers.
         self.calm_seconds = self.queueing_seconds / 4
         self.base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
@@ -394,6 +424,9 @@ class Windows:
         """The window for one *kind* of requests with many keys, which span partitions."""
         window = self._for_boxes.get(kind)
         if window is None:
+            # The limit is that of 16 partitions, since boxes span partitions. A lower limit allows
+            # fewer full boxes in flight. A higher limit lets more of them queue in a node that
+            # stalls.
             window = self._for_boxes[kind] = Window(self, START_TOTAL, 16 * ANSWERS_MAX)
         return window
 
