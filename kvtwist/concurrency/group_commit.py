@@ -193,7 +193,9 @@ class GroupCommit(Generic[_Call]):
         elif len(call.all_keys) <= 1:
             self._join(call)
         elif (ahead := self.queues.holders.get(call.keys[0])) and ahead.all_keys == call.all_keys:
-            self._join(call)  # the batch ahead is its probe
+            # The batch ahead has the same keys, so *call* needs no probe (rule 3): it brings no key
+            # whose partition could fail that batch's calls.
+            self._join(call)
         else:
             self.probe(call)
 

@@ -12,7 +12,7 @@ def setting(default: float, meaning: str) -> Any:
 
 
 class SharedLimits(Protocol):
-    """Of all connections together."""
+    """The limits that apply to all connections of a proxy together."""
 
     @property
     def connections_max(self) -> int: ...

@@ -51,8 +51,11 @@ def check_not_evictable(what: str, prefix: bytes, name: bytes) -> None:
 
 
 def helper_prefix(kind: str, name: bytes | str) -> bytes:
-    """Of all keys of one semaphore or queue. It begins with *name*, so the rights for that are
-    enough. Its hash tag is that in *name*, or else *name* itself."""
+    """Return the prefix of all keys of one semaphore or queue.
+
+    The prefix begins with *name*, so the rights for *name* are enough. Its hash tag is the tag in
+    *name*, or else *name* itself.
+    """
     given = checked_bytes("name", name)
     prefix = b"%s:kvtwist-%s{%s}:" % (given, kind.encode(), given)
     if tag(prefix) == prefix:

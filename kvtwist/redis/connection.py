@@ -29,7 +29,7 @@ from kvtwist.redis.session import Session
 from kvtwist.wire.connection.direct_write import write_directly
 
 STRANGER_BYTES_MAX: Final = 16 << 10
-"""Of a request, and of unread replies, until the client has given the password."""
+"""The size limit of a request, and of unread replies, until the client has given the password."""
 UNREAD_SECONDS_MAX: Final = 30.0
 LINGER_SECONDS: Final = 1.0
 """After the last reply, input is discarded for so long. A socket that is closed with unread input

@@ -11,7 +11,7 @@ from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import Unread, View
 
 KEYS_MAX: Final = 1024
-"""Of a job, and so of a transaction of the cluster."""
+"""The most keys of a job, and so of a transaction of the cluster."""
 
 Replies: TypeAlias = list[Reply] | None
 """One for each call of a job; ``None`` if a watched key has changed."""
@@ -73,7 +73,7 @@ class Job:
         self.keys = tuple(sorted(keys))
 
     def size_bytes(self) -> int:
-        """Of its arguments. Most commands write no more than that."""
+        """The size of the job's arguments. Most commands write no more than that."""
         return sum(len(word) for call in self.calls for word in call.arguments)
 
     def keys_to_read(self, now_ms: int) -> Sequence[bytes]:

@@ -57,7 +57,8 @@ REFUSALS: Final = Refused, DiskFull
 """One command can cause these. Those that were merged with it may succeed by themselves."""
 BATCH_JOBS_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 2 << 20
-"""Of the arguments of jobs with several keys: half of what a transaction may write."""
+"""The size limit of the arguments of a batch of jobs with several keys: half of what a transaction
+may write."""
 CONTENDED: Final = "other commands on the same keys have used up the time"
 _LATE_SECONDS: Final = 0.01
 

@@ -23,7 +23,8 @@ CHANGED: Final = -1
 """The version of a key that was changed in this view."""
 VALUE_BYTES_MAX: Final = 16 << 20
 USED_BYTES_MAX: Final = 64 << 20
-"""Of all values that the commands on one view get and set. It bounds their memory and time."""
+"""The size limit of all values that the commands on one view get and set. It bounds their memory
+and time."""
 
 Stored: TypeAlias = tuple[bytes, int, float | None]
 """The fields of a `kvtwist.client.Record`."""

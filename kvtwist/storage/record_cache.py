@@ -28,7 +28,8 @@ GROUP_BYTES_MAX = 4 << 20
 not take much longer than 1 ms."""
 
 RECORD_BYTES_MAX = 4096
-"""Of larger records only an `Outline` is cached. One of them would displace ten small ones."""
+"""The size of the largest record that is cached whole. A larger record would displace ten small
+records, so only its `Outline` is cached."""
 
 OVERHEAD_BYTES: Final = 320
 """The memory that a record needs besides key and value: Python objects, and an entry in a

@@ -36,7 +36,7 @@ class RevocationFile:
         self._path = directory / "revoked"
 
     def read(self) -> frozenset[str]:
-        """Those in the sound slots."""
+        """Return the serial numbers in the undamaged slots."""
         return frozenset(filter(None, _serials(self._data())))
 
     def damage(self) -> str:

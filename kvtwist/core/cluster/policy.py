@@ -62,7 +62,7 @@ class Policy:
         return replace(self, revoked=tuple(sorted({*self.revoked, *serials})))
 
     def settings(self) -> Mapping[str, int | str]:
-        """Those that are not the default, by their names in ``kvcli cluster set``."""
+        """The settings that differ from their defaults, by their names in ``kvcli cluster set``."""
         fields = {name: each[0] for name, each in SETTINGS.items()} | {"leaders": "leaders"}
         mine, default = asdict(self), asdict(DEFAULT_POLICY)
         return {

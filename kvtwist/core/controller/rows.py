@@ -117,7 +117,7 @@ class _Rows:
                 self._begin(row, [each.member for each in running if each.role == NEW])
 
     def changed(self, rows: Sequence[Group]) -> list[Group]:
-        """Those of the *rows* that change, in their new form."""
+        """Return the *rows* that change, in their new form."""
         sound: list[Group] = []
         unsound: list[Group] = []
         for row in rows:
@@ -240,8 +240,10 @@ class _Rows:
         return sorted(dict.fromkeys(free), key=lambda name: name in last)
 
     def _free(self, row: Group, names: Iterable[str], gone: str | None) -> list[str]:
-        """Those of these members that may get a new replica. Members in zones where the row has no
-        replica come first."""
+        """Return the members among *names* that may get a new replica of *row*.
+
+        Members in zones where the row has no replica come first.
+        """
         zones = {self._zones[name] for name in row.members if name != gone}
         free = (name for name in names if row.replica_of(name) is None and self._can_receive(name))
         return sorted(free, key=lambda name: self._zones[name] in zones)

@@ -76,7 +76,10 @@ def route(data: bytes, partitions: int) -> Routed:
 
 
 def command_in(data: bytes) -> Logged:
-    """Of an entry of any group. It raises as `kvtwist.core.state.commands.decode` does."""
+    """Decode the command in a log entry, whether its group has one partition or several.
+
+    It raises the same errors as `kvtwist.core.state.commands.decode`.
+    """
     return _decode_shared(data)[0]
 
 
@@ -92,7 +95,7 @@ def _decode_shared(data: bytes) -> Routed:
 
 
 def positions(command: Logged, first: int) -> list[int]:
-    """Of the partitions whose records *command* may change."""
+    """Return the positions in the group of the partitions whose records *command* may change."""
     return [share[0] for share in command.shares] if isinstance(command, JointCommit) else [first]
 
 

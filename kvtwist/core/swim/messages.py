@@ -61,7 +61,7 @@ class Rumour:
 
     @property
     def rank(self) -> tuple[int, State]:
-        """Of two rumours about a member, the one with the higher rank counts."""
+        """This rumour's precedence among the rumours about its member: the higher rank wins."""
         return self.incarnation, self.state
 
 

@@ -22,7 +22,7 @@ from kvtwist.errors import KvtwistError
 from kvtwist.http.consul.store import Store
 
 WATCHES_MAX: Final = 32
-"""Of each kind."""
+"""The most watches for single subjects. As many more are allowed for top folders."""
 LINGER_SECONDS: Final = 5.0
 """A watch outlasts its alarms, because most clients ask again at once."""
 PAUSE_SECONDS: Final = 1.0

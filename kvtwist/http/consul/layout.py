@@ -28,7 +28,7 @@ from kvtwist.errors import ConfigurationError
 from kvtwist.http.consul.verbs import PLAIN, Entry, Extras
 
 KEY_BYTES_MAX: Final = 1900
-"""Of a key with a sidecar, which has it twice."""
+"""The size limit of a key that has a sidecar, because the sidecar's key can contain it twice."""
 PREFIX_BYTES_MAX: Final = 128
 
 

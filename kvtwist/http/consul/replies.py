@@ -47,7 +47,7 @@ def with_index(response: Response, index: int) -> Response:
 
 
 def found(form: Form, entry: Entry | None, root: bytes) -> Response:
-    """Of one key or session."""
+    """Return the response to a read of one key or session."""
     if entry is not None and form.name == "raw":
         return Response(200, entry.value, b"application/octet-stream")
     return listed(form, [] if entry is None else [element(form, entry, root)])

@@ -19,7 +19,7 @@ LOCK_DELAY_SECONDS_MAX: Final = 60
 
 
 class Sessions:
-    """Those of all proxies with the same ``--meta-prefix``."""
+    """The Consul sessions, which all proxies with the same ``--meta-prefix`` share."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -59,7 +59,7 @@ class Sessions:
                 )
 
     async def behaviors(self, names: Sequence[str], deadline: float) -> dict[str, str]:
-        """Of those that are alive."""
+        """Return the ``Behavior`` of each session among *names* that is alive, by its id."""
         if not names:
             return {}
         records = await self._store.get_each(map(self._layout.session, names), deadline)

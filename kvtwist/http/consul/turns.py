@@ -12,7 +12,8 @@ from twisted.internet.defer import Deferred, succeed
 from kvtwist.concurrency.drain import Drain
 
 LAST_EVERY: Final = 7
-"""Those that come last get one of so many turns. It is odd, so that it takes from both ends."""
+"""Waiters with ``is_last`` get one of so many turns. The number is odd, so that they take turns
+from the newest and the oldest waiters alike."""
 
 
 class Turns:

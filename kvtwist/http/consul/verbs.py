@@ -57,7 +57,7 @@ class Operation(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """Of a request. With any error, nothing has changed.
+    """The results and errors of a request. With any error, nothing has changed.
 
     :ivar results: each with its verb.
     :ivar errors: each with the number of its operation.

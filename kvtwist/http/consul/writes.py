@@ -41,7 +41,8 @@ from kvtwist.wire.connection.timeouts import Timeouts
 
 BATCH_KEYS_MAX: Final = 32
 SHARED_KEYS_MAX: Final = 60
-"""Of requests that share a commit. With their sidecars, they fit into a transaction of etcd."""
+"""The most keys of the requests that share a commit. With their sidecars, these keys fit into a
+transaction of etcd."""
 PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.1
 CONTENDED: Final = "the time is up: the cluster is slow, or others keep changing these keys"

@@ -50,7 +50,8 @@ PAUSE_ATTEMPTS: Final = 8
 times as long as the one before."""
 PAUSE_SECONDS_MAX: Final = 1.5
 PAUSE_PART_MAX: Final = 0.4
-"""Of the time that is left, and less as that runs out. So the oldest calls try most often."""
+"""A pause takes at most this part of the time that is left, and a smaller part as the time runs
+out. So the oldest calls try most often."""
 
 _deadline: Final = attrgetter("deadline")
 

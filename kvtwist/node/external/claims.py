@@ -89,7 +89,7 @@ class Claims:
             (entry,) = await self._engine.read([CLAIM], is_late=is_late)
 
     def _claimed(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
-        """Those that another gateway claims."""
+        """Return the *keys* that another gateway claims in *entry*."""
         claim = entry.data if entry else b""
         gateway, end_ms = _HEAD.unpack_from(claim.ljust(_HEAD.size, b"\0"))
         if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * CLAIM_MS:

@@ -81,7 +81,10 @@ class MergedWrites:
         return True
 
     def answers(self) -> list[WriteAnswer]:
-        """Of the added writes. Only the versions of the last changes still need `with_revision`."""
+        """Return the answers of the added writes.
+
+        Only the versions of the last changes still need `with_revision`.
+        """
         real = {
             version: self._spare[-back]
             for writes in self._versions.values()

@@ -33,7 +33,8 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class Revocations:
-    """Those in the data directory are in force once this object exists.
+    """The revoked certificates that a node knows of. The revocations in the data directory are in
+    force once this object exists.
 
     :raises StorageError: when they cannot be read.
 
@@ -69,7 +70,7 @@ class Revocations:
 
     @property
     def saved(self) -> frozenset[str]:
-        """Those that are in force, and will be after a restart."""
+        """The serial numbers whose revocation is in force, and will be after a restart."""
         return self._in_file.union(self._cluster.founded().revoked)
 
     def hear(self, serials: Iterable[str]) -> None:

@@ -51,7 +51,7 @@ class _Granted:
 
 
 class Holds:
-    """Those of one node."""
+    """The holds that atomic reads have on the keys of one node."""
 
     def __init__(self, reactor: Any, partitions: RaftPartitions, ages: Ages) -> None:
         self._reactor = reactor

@@ -28,7 +28,7 @@ from kvtwist.wire.connection.timeouts import Timeouts
 HOLD_SECONDS_MAX: Final = 1.0
 HOLDS_MAX: Final = 256
 BOUNDS_BYTES_MAX: Final = 32 << 10
-"""Of all ranges of a hold."""
+"""The size limit of the bounds of all ranges of one hold together."""
 FREE_FACTOR: Final = 3
 
 
@@ -51,7 +51,7 @@ class _Hold:
 
 
 class RangeHolds:
-    """Those of one node.
+    """The holds that snapshots have on ranges of keys at one node.
 
     :ivar by_id: empty nearly always. The id is a random number of the client.
     """

@@ -51,7 +51,8 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 INCOMING_MAX = 2
 """Transfers at the same time, for all groups of a node."""
 PIECES_MAX = 64
-"""Of one transfer, that are not stored yet. They last for half a second at 16 MiB/s."""
+"""The most pieces of one transfer that are not stored yet. They last for half a second at 16
+MiB/s."""
 IDLE_SECONDS_MAX = 30.0
 
 _log = Logger(namespace="kvtwist.node")

@@ -86,7 +86,7 @@ class _Begun(Attempt):
 
 
 def abort_undecided(tools: Tools, led: Leadership) -> None:
-    """Those that no request here works on."""
+    """Abort the undecided transactions of *led* that no request on this node works on."""
     for index, each in [*led.replica.transactions.coordinated.items()]:
         if not each.votes and index not in led.busy:
             led.busy[index] = {led.number}

@@ -89,7 +89,10 @@ class Coordinator:
         return len(led.open()) + is_in_log + replica.waiting_joint_commits
 
     def pause(self, until: float) -> None:
-        """Those that wait for a lock begin again afterwards: a long queue would outlast it."""
+        """Pause this coordinator's transactions until the time *until*.
+
+        Attempts that wait for a lock begin again afterwards: a long queue would outlast the pause.
+        """
         self.paused_until = until
         for led in self._leaderships.current():
             for attempt in [*led.running.values()]:

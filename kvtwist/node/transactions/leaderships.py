@@ -77,7 +77,7 @@ class Leadership:
         self._unknown[index] = self.replica.raft.last_index
 
     def open(self) -> list[int]:
-        """Those that are committed and not forgotten, or may still be committed."""
+        """Return the transactions that are committed and not forgotten, or may still commit."""
         applied = self.replica.log.applied_index
         self._unknown = {index: last for index, last in self._unknown.items() if last > applied}
         return sorted({*self.replica.transactions.coordinated, *self.running, *self._unknown})
@@ -93,7 +93,7 @@ class Leadership:
 
 
 class Leaderships:
-    """Those of one node."""
+    """The `Leadership` of each home partition that one node leads."""
 
     def __init__(self) -> None:
         self._by_number: dict[int, Leadership] = {}

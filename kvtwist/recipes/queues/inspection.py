@@ -189,7 +189,7 @@ async def version_of_value(source: Source, stored_id: bytes) -> int:
 async def prefixes(
     kv: KV, prefix: bytes, is_thorough: bool, scan: Callable[..., AsyncIterator[Item]] | None = None
 ) -> list[bytes]:
-    """Of the queues in the index; if *is_thorough*, also of those among all keys.
+    """Return the prefixes of the queues in the index. If *is_thorough*, search all keys too.
 
     :param scan: replaces `KV.scan`, for whole keys.
     """

@@ -98,7 +98,10 @@ def _copy(view: View, source: bytes, target: bytes) -> None:
 
 
 def move_arguments(databases: Databases, here: bytes, key: bytes, number: bytes) -> list[bytes]:
-    """Those of `move`, from those of ``MOVE``. *here* is the prefix of the selected database."""
+    """Turn the arguments of ``MOVE`` into the arguments of `move`.
+
+    *here* is the prefix of the selected database.
+    """
     there = databases.prefix_of(databases.number(number))
     if there == here:
         raise Error(_SAME)

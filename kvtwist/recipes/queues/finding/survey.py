@@ -63,7 +63,7 @@ class Survey:
     unread: bytes | None = None
 
     async def free_jobs(self, start: bytes, wanted: int) -> list[Entry]:
-        """Those of the first page that has any. It has room for about *wanted* jobs."""
+        """Return the free jobs of the first page that has any. A page holds about *wanted* jobs."""
         layout, carried = self.layout, list[Item]()
         key, limit = layout.places + start, 2 * wanted
         while True:

@@ -140,7 +140,10 @@ class Layout(NamedTuple):
         return (found[1], found[2]) if found else (b"", b"")
 
     def whole_entries(self, items: Iterable[Item], is_end: bool) -> tuple[list[Entry], list[Item]]:
-        """Of a page. Unless it is the last, the keys of its last place are left for the next."""
+        """Return the complete entries of a page, and the items to carry over to the next page.
+
+        Unless the page is the last, the keys of its last place are carried over.
+        """
         parsed, entries = ((*self.parse(each.key), each) for each in items), []
         found: dict[bytes, Item] = {}
         for place, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
@@ -192,8 +195,10 @@ class Layout(NamedTuple):
 
 
 def prefix_of(key: bytes) -> bytes:
-    """Of the queue that has this key; empty if none has. The name in the braces ends the text
-    before them, which may begin with the prefix of a client."""
+    """Return the prefix of the queue that has *key*; empty if no queue has it.
+
+    The name in the braces ends the text before them, which may begin with the prefix of a client.
+    """
     before, mark, rest = key.partition(MARK)
     for found in reversed([*re.finditer(rb"\}:", rest)]):
         if found.start() and before.endswith(rest[: found.start()]):

@@ -31,7 +31,8 @@ PAUSE_SECONDS_MIN: Final = 0.005
 PAUSE_SECONDS_MAX: Final = 30.0
 """A clock can step, and the key can be removed. So a scheduler looks at least so often."""
 PAUSE_PART: Final = 0.9
-"""Of the time to the next job, because this machine's timers may be slow."""
+"""A scheduler sleeps for this part of the time to the next job, because this machine's timers may
+be slow."""
 
 
 class Series(NamedTuple):

@@ -22,7 +22,7 @@ IN_FLIGHT_MAX: Final = 64
 
 
 class Spacers:
-    """Those of one gateway."""
+    """Sends the spacers of one gateway: empty puts that use up revisions of etcd."""
 
     def __init__(self, members: Members, epochs: Epochs) -> None:
         self._members = members

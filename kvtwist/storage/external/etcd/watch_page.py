@@ -18,10 +18,10 @@ from kvtwist.storage.external.etcd.errors import error_of
 from kvtwist.storage.external.etcd.messages import Body, key_of, value_of
 
 PAGE_BYTES_MAX: Final = 16 << 20
-"""Of memory. The revision that goes over it is the last one. etcd encodes the rest of its answer in
-vain, so small pages would be slow."""
+"""The memory limit of a page. The revision that exceeds it is the last of the page. etcd encodes
+the rest of its answer in vain, so small pages would be slow."""
 REVISION_BYTES_MAX: Final = 32 << 20
-"""Of memory: about 140,000 deletions. A larger revision is `Unreadable`."""
+"""The memory limit of one revision: about 140,000 deletions. A larger revision is `Unreadable`."""
 DATA_BYTES_MAX: Final = 8 << 10
 """Longer data is left out."""
 

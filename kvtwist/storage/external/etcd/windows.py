@@ -65,7 +65,7 @@ class Window:
 
 
 class Windows:
-    """Those of the latest pages."""
+    """Remembers the scan windows of the latest pages."""
 
     def __init__(self) -> None:
         self._latest: deque[Window] = deque(maxlen=REMEMBERED)
