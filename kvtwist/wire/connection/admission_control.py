@@ -41,27 +41,44 @@ from kvtwist.wire.request_kinds import (
 )
 
 WAIT_PART: Final = 1 / 3
-"""Clients since 0.10.0 compute the ``timeout_ms`` of their scans from it, so do not change it."""
+"""The part of its timeout for which a request may wait. With more, an admitted request has too
+little time to commit; with less, more requests are refused. Clients since 0.10.0 compute the
+``timeout_ms`` of their scans from this value, so do not change it."""
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
-"""A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`."""
+"""A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`. With half
+of this time, a single pause would be an overload. With more, refusals begin later."""
 OVERLOAD_SECONDS: Final = 5.0
-"""It may then refuse requests for so long."""
+"""A node may refuse requests for so long after it was overloaded. With less, each short relief ends
+the refusals. With more, a node that has recovered refuses requests after a single pause."""
 ENGINE_POLL_SECONDS: Final = 0.005
+"""How often a full engine is checked for room. A shorter interval spends CPU time on polling, and a
+longer one leaves the engine idle while requests wait."""
 MEASURE_EVERY: Final = 16
-"""Iterations are measured after so many requests, since a timer for each would cost too much."""
+"""Iterations are measured after so many requests, since a timer for each would cost too much. With
+a larger number, slow iterations of few requests go unnoticed."""
 TURN_WEIGHT_MAX: Final = 16
-"""A caller begins at most so much before the next one has its turn."""
+"""A caller's turn ends at this weight. Shorter turns share fewer writes and reads of a socket.
+Longer turns make the other callers wait longer."""
 SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
-"""A heavier request is large. One that adds a job and a few keys is small."""
+"""A heavier request is large. One that adds a job and a few keys is small. With a lower limit, such
+a request would wait for the debt. With a higher limit, heavier requests would use up the budget of
+the small ones."""
 REPAID_PART_MIN: Final = 1 / 2
-"""Each iteration lowers the debt by this part of its budget, even if small requests use it all."""
+"""Each iteration lowers the debt by this part of its budget, even if small requests use it all.
+With less, small requests starve large ones. With more, both kinds together exceed the budget
+further."""
 READ_ITERATIONS: Final = 5
-"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
+"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations. With
+fewer, admitted reads time out. With more, reads that could succeed are refused."""
 ITERATIONS: Final = 8
+"""A request should have time for so many iterations, which is twice what it usually needs. A larger
+number shortens the iterations, and so the batches. With a smaller number, requests with short
+timeouts expire after their admission."""
 TRANSACTION_ITERATIONS: Final = 24
-"""A request should have time for so many iterations, which is twice what it usually needs."""
+"""`ITERATIONS` for a transaction, which needs more steps."""
 FORWARDER_SHARE: Final = 16
-"""A member that forwards requests gets the turns of so many clients."""
+"""A member that forwards requests gets the turns of so many clients. With fewer, the clients behind
+that member get less than direct clients. With more, they crowd out direct clients."""
 
 _MANY: Final = (commands.GetMany, commands.PutMany, commands.AddMany, commands.DeleteMany)
 _SCANS: Final = (commands.Scan, commands.ScanReverse, commands.ScanMany, commands.ReadChanges)
@@ -135,7 +152,14 @@ class AdmissionControl:
         return bool(self._waiting) or self._seconds() < self._overloaded_until
 
     def try_admit(self, caller: object, name: bytes, arguments: Values, size: int = 0) -> bool:
-        """Return whether a request may begin at once. Otherwise let it `wait`."""
+        """Return whether a request may begin at once. If not, `wait` must follow.
+
+        1. If the budgets of work and bytes have room, the request need not queue behind others, and
+           the engine is not full, the request begins and is charged.
+        2. Otherwise only an urgent request begins (rule 3 of the module). Its command must have
+           urgent budget left, and it must share no key with a waiting request of the same caller.
+        """
+        # Gets and puts are the most frequent requests. They weigh 1, and are never urgent.
         is_plain, limit = name in (b"Get", b"Put"), self._budget.limit
         weight = 1 if is_plain else estimate_weight(arguments)
         is_spent = not self._has_budget_for(weight) or self._bytes.is_spent
@@ -146,19 +170,30 @@ class AdmissionControl:
         ):
             if is_plain or self._urgent.get(name, 0) >= limit or not is_urgent(name, arguments):
                 return False
+            # Urgency must not let large values pass the limit on what the node can replicate.
             if self._bytes.is_spent and size > BYTES_PER_WEIGHT:
                 return False
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
-            weight += len(earlier) // 16  # the comparisons cost too
+            # Comparing the keys costs CPU time too, so it is charged even if the request then
+            # waits. A larger divisor would allow more comparisons with a long queue; a smaller one
+            # would leave less budget for urgent requests.
+            weight += len(earlier) // 16
             self._urgent[name] = self._urgent.get(name, 0) + weight
+            # Requests of one caller for the same key keep their order.
             passes = all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)
-            if passes and not self._bytes.is_spent:  # or they could keep all others waiting
+            # The bytes count only until their budget is spent. Otherwise a stream of urgent
+            # requests could keep it spent, and all other writes waiting.
+            if passes and not self._bytes.is_spent:
                 self._bytes.add(caller, size)
             return passes
         self._charge(weight)
+        # A get has nothing to replicate.
         if name != b"Get":
             self._bytes.add(caller, size)
+        # Measuring needs a timer, so a light load is not measured. A large request starts it too,
+        # because only measured iterations drain the byte budget. A larger divisor costs more
+        # timers; with a smaller one, more bytes add up before the draining starts.
         is_much = self._used + self._debt >= MEASURE_EVERY or size > ITERATION_BYTES // 16
         if is_much and not self._is_measuring:
             self._measure()
@@ -167,10 +202,16 @@ class AdmissionControl:
     def wait(
         self, caller: object, arguments: Values, size: int, decide: Callable[[bool], None]
     ) -> None:
-        """Call *decide* once, with whether the request may begin. It must raise nothing.
+        """Queue a request that `try_admit` has turned down, or refuse it at once.
 
-        The time of the wait is taken from ``timeout_ms`` in *arguments*.
+        The method computes how long the request may wait, and then how long it probably will. If
+        that is too long and the node is overloaded, the request is refused. Otherwise it joins the
+        queue of *caller*, and a long expected wait is reported through *on_busy*.
+
+        *decide* is called once, with whether the request may begin. It must raise nothing. The time
+        of the wait is taken from ``timeout_ms`` in *arguments*.
         """
+        # Only the timer of a measured iteration admits waiting requests.
         if not self._is_measuring:
             self._measure()
         timeout_ms = arguments["timeout_ms"] or commands.REQUEST_TIMEOUT_MS
@@ -178,25 +219,34 @@ class AdmissionControl:
         now, wait_seconds = self._seconds(), WAIT_PART * seconds
         if "consistency" in arguments:  # a read needs no commit, and has no outcome to lose
             wait_seconds = max(wait_seconds, seconds - READ_ITERATIONS * ITERATION_SECONDS)
+            # A read has nothing to replicate, so it does not wait for the byte budget.
             size = 0
         iteration_seconds = max(self._last_seconds, now - self._began)
+        # A forwarding member gets more turns (`FORWARDER_SHARE`), so this estimate, which assumes
+        # equal turns, does not apply to its queue.
         ahead = 0 if arguments.get("forwarded") else len(self._waiting.get(caller, ()))
         # For each request of this caller, all other callers may begin one.
         others = min(self._count, ahead * max(0, len(self._waiting) - 1))
         expected_seconds = (1 + others / self._budget.limit) * iteration_seconds
         is_too_long = expected_seconds > max(ITERATION_SECONDS, wait_seconds)
+        # An early refusal leaves the client time to retry. Without an overload, the estimate may
+        # come from a single pause, and refuses nothing.
         if is_too_long and now < self._overloaded_until:
             self._refusing_until = now + OVERLOAD_SECONDS
             decide(False)
             return
         weight = estimate_weight(arguments)
         request = _Waiting(now + wait_seconds, now + seconds, arguments, decide, size, weight)
+        # It is the head of a new queue, so later small requests must not pass it.
         if caller not in self._waiting and _is_small(request):
             self._is_small_waiting = True
         self._waiting.setdefault(caller, deque()).append(request)
         self._count += 1
+        # Add the iterations that replicating the queued values takes, if all have this size.
         if self._bytes.is_spent:
             expected_seconds += self._count * size // ITERATION_BYTES * iteration_seconds
+        # Clients must hear of the delay before their attempts time out and they retry. A higher
+        # threshold tells them later; a lower one reports harmless waits.
         if expected_seconds > ITERATION_SECONDS / 2 and not self._is_busy:
             self._note_busy()
 
@@ -241,6 +291,14 @@ class AdmissionControl:
             self._reactor.callLater(delay, self._batch.run, self._next_iteration)
 
     def _next_iteration(self) -> None:
+        """End a measured iteration, and decide which waiting requests begin in the next.
+
+        1. Adapt the budget to the length of the iteration, and detect an overload.
+        2. Pay off the work and the bytes that were admitted.
+        3. Report an overload that causes delays, and go on measuring unless the node is idle.
+        4. During an overload, refuse the requests that have waited too long.
+        5. Admit waiting requests, and note which limit holds back the rest.
+        """
         now = self._seconds()
         seconds, has_waiting = now - self._began, bool(self._waiting)
         read_seconds = self._reads.total_seconds - self._read_seconds
@@ -249,19 +307,24 @@ class AdmissionControl:
         self._budget.adapt(used, seconds, read_seconds, has_waiting)
         self._detect_overload(seconds, now)
         self.map_answer = b""
+        # `wait` estimates from this time, and an idle iteration says nothing about the load.
         self._last_seconds = seconds if is_active else 0.0
         # The debt stays even if nothing waits here: small requests may wait in the run queue,
         # where one large request in each iteration would take all the time for reading them.
         self._debt = max(0, int(self._debt - max(limit - self._used, REPAID_PART_MIN * limit)))
+        # While requests wait, small ones that have exceeded the budget count against the next.
         self._used, self._urgent = max(0, int(self._used - limit)) if has_waiting else 0, {}
         self._bytes.next_iteration(now < self._refusing_until)
+        # The byte budget drains only here, so the timer must run until it is empty.
         is_active |= bool(self._bytes.ahead_bytes)
         self._is_measuring = self._is_busy = False
+        # An overload outlasts its cause, so report it only while requests are really delayed.
         is_slow = seconds > ITERATION_SECONDS_MIN or self._is_engine_full()
         if is_active and is_slow and now < self._overloaded_until:
             self._note_busy()
         if is_active:
             self._measure()
+        # After a single pause, overdue requests are admitted instead (rule 2 of the module).
         if now < self._overloaded_until:
             self._refuse_overdue(now)
         self._admit_in_turns(now)
@@ -281,22 +344,33 @@ class AdmissionControl:
                     request.decide(False)
 
     def _admit_in_turns(self, now: float) -> None:
-        """Admit requests of the callers that have had the least (weighted fair queueing)."""
+        """Admit waiting requests, first of the callers that have had the least (weighted fair
+        queueing).
+
+        A caller is skipped if its next request needs bytes while the byte budget is spent, or is
+        large and must wait for the debt. Any other caller takes a turn, and queues again. That ends
+        when the budget is used, the engine is full, or `ITERATION_SECONDS` have passed.
+        """
         turns = [(self._end_of_turn(each), at, each) for at, each in enumerate(self._waiting)]
         heapify(turns)
-        is_large_blocked = False  # then later large requests must not renew the debt before it
+        # Once a large request does not fit, no later large request may begin: each would renew the
+        # debt, and the first one might wait for ever.
+        is_large_blocked = False
         while turns and self._used < self._budget.limit and not self._is_engine_full():
             _, at, caller = heappop(turns)
+            # The callbacks of an earlier turn may have closed this caller's connection.
             if caller not in self._waiting or not self._has_bytes_for(self._waiting[caller][0]):
                 continue
             first = self._waiting[caller][0]
             is_large_blocked |= not self._has_budget_for(first.weight)
             if _is_small(first) or not is_large_blocked:
+                # Virtual time never goes back, so a caller that was idle has saved up no turns.
                 self._turn = max(self._turn, self._turns.get(caller, 0.0))
                 self._take_turn(caller, now)
                 if caller in self._waiting:
                     heappush(turns, (self._end_of_turn(caller), at, caller))
-            if self._seconds() - now > ITERATION_SECONDS:  # they cost more than earlier requests
+            # These requests cost more than the earlier ones from which the budget was learned.
+            if self._seconds() - now > ITERATION_SECONDS:
                 break
 
     def _has_bytes_for(self, request: _Waiting) -> bool:
@@ -308,15 +382,25 @@ class AdmissionControl:
         return self._turns.get(caller, 0.0) + first.weight + first.size // BYTES_PER_WEIGHT
 
     def _take_turn(self, caller: object, now: float) -> None:
-        """Admit a few requests together, so that they share the writes and reads of a socket."""
+        """Admit the first few requests of *caller*, which then share the writes and reads of a
+        socket.
+
+        The turn ends at `TURN_WEIGHT_MAX`, when a budget is spent, or before a large request. Then
+        the caller's next turn is put off by the admitted weight, the budget learns how little time
+        the last request has left, and the requests begin.
+        """
         requests, admitted, weight = self._waiting[caller], [], 0
         while requests and weight < TURN_WEIGHT_MAX and self._used < self._budget.limit:
             last_start, end, arguments, decide, size, own_weight = requests.popleft()
+            # The wait is taken from the timeout, but no more than the allowed wait. So a request
+            # that is admitted after a pause still has time to finish.
             left_seconds = end - min(now, last_start)
+            # A timeout of 0 would mean the default.
             arguments["timeout_ms"] = max(1, round(1000 * left_seconds))
             self._charge(own_weight)
             weight += own_weight
             admitted.append(decide)
+            # A read has size 0, and must not count as one of the callers that write.
             if size:
                 self._bytes.add(caller, size)
             if self._bytes.is_spent or (requests and not _is_small(requests[0])):
@@ -324,10 +408,12 @@ class AdmissionControl:
         if not requests:
             del self._waiting[caller]
         self._count -= len(admitted)
+        # A forwarding member stands for many clients, so its next turn comes sooner.
         share = FORWARDER_SHARE if arguments.get("forwarded") else 1
         self._turns[caller] = self._turn + weight / share
         count = TRANSACTION_ITERATIONS if is_transaction(arguments) else ITERATIONS
         self._budget.note_need(left_seconds / count)
+        # This comes last, because the callbacks run the requests, and may call this object.
         for decide in admitted:
             decide(True)
 

@@ -10,11 +10,17 @@ from __future__ import annotations
 from typing import Final
 
 ITERATION_BYTES: Final = 60 << 10
+"""The bytes by which the bucket drains in each iteration. With more than a connection moves, values
+pile up in the log. With less, writes wait while the connections to followers are idle."""
 BURST_BYTES: Final = 8 * ITERATION_BYTES
+"""The size of the bucket. A larger bucket puts more bytes ahead of each small write in the log. A
+smaller bucket makes short bursts wait."""
 COUNTED_BYTES_MAX: Final = 4 * BURST_BYTES
-"""A larger value delays other requests no longer than one of this size."""
+"""A larger value delays other requests no longer than one of this size. With a higher cap, one huge
+value stops other writes for longer. With a lower cap, more of its bytes go uncounted."""
 UNLIMITED_CALLERS_MAX: Final = 4
-"""The congestion windows of so few clients are limit enough."""
+"""The congestion windows of so few clients are limit enough. With a larger number, more clients can
+fill the log unchecked. With a smaller number, a bulk load by a few clients is throttled."""
 
 
 class ByteBudget:
@@ -39,6 +45,8 @@ class ByteBudget:
 
     def next_iteration(self, is_refusing: bool) -> None:
         self.ahead_bytes = min(COUNTED_BYTES_MAX, max(0, self.ahead_bytes - ITERATION_BYTES))
+        # While requests are refused, a smaller bucket shortens the log, so that the admitted writes
+        # commit in time. A larger divisor would make smaller batches.
         self._limit = BURST_BYTES // 4 if is_refusing else BURST_BYTES
         self.is_spent = self.is_spent and self.ahead_bytes >= self._limit
         if not self.ahead_bytes:

@@ -27,15 +27,24 @@ from kvtwist.wire.connection.timeouts import Timeouts
 
 BUSY_TEXT: Final = "the node is overloaded; kvcli top shows where its load comes from"
 BUSY_SECONDS: Final = 10.0
-"""A peer counts as busy for so long after it has reported a lack of CPU time."""
+"""A peer counts as busy for so long after it has reported a lack of CPU time. It must exceed the
+`NOTICE_SECONDS` between two reports, or the client would retry early between them. With more, the
+client stays patient for longer after the overload has ended."""
 BUSY_EXTRA_SECONDS: Final = 2.5
-"""An attempt at a busy peer gets so much more time, since a wait there costs less than a retry."""
+"""An attempt at a busy peer gets so much more time, since a wait there costs less than a retry.
+With less, retries add to the overload. With more, a call leaves a busy peer that has failed
+later."""
 NOTICE_TAG: Final = b"0"
 """No request has this tag. An error with it says that the peer is busy, and an answer says that
 the peer is receiving a long box."""
 NEAR_SECONDS: Final = 0.05
-"""The timeout of each attempt allows for a round trip of this length."""
+"""The timeout of each attempt allows for a round trip of this length. Only the excess of a longer
+round trip extends a deadline. With a larger value, attempts at distant peers time out early; with a
+smaller value, the round trip to near peers counts twice."""
 TRANSFER_GAP_SECONDS: Final = 0.3
+"""A transfer counts as under way for so long after its last progress. It must exceed the
+`PROGRESS_SECONDS` between two notices, or a steady upload would seem to stop. With more, a dead
+connection passes for a slow one for longer."""
 _TOO_SLOW: Final = "the connection was still transferring data"
 
 
@@ -64,6 +73,8 @@ class CallsInFlight:
         self._limit = limits.requests_in_flight_max
         self._calls_max = self._limit  # and one more for each call that may be parked
         self._bytes_max = limits.request_bytes_in_flight_max
+        # Small requests together fill at most a quarter of the room. With a larger part they delay
+        # large requests more; with a smaller part, fewer requests count as small.
         self._small_bytes_max = self._bytes_max // (4 * self._limit)
         self._calls: dict[bytes, Call] = {}
         self._bytes = 0
@@ -86,10 +97,16 @@ class CallsInFlight:
         return len(self._calls) > self._calls_max - self._limit
 
     def begin(self, call: Call, arguments: Mapping[str, Any]) -> bytes | Parts | None:
-        """Register *call* and return the bytes of its request.
+        """Register *call* and return the bytes of its request, or ``None`` if it waits for room.
 
-        Returns ``None`` if the call now waits for room (`Call.wait_for_room`). Calls get room in
-        their order. A waiting call is only an entry in a queue: a client may have many thousands.
+        1. On an idle connection, a request of any size is sent.
+        2. A large request waits in its own queue if its bytes do not fit, or other large ones wait.
+        3. A request that may be parked is sent whatever the limits are.
+        4. Any other request over a limit waits if the connection is full and the call agrees
+           (`Call.wait_for_room`). Otherwise it is refused.
+
+        Calls get room in their order. A waiting call is only an entry in a queue, and is encoded
+        again later: a client may have many thousands.
 
         :raises Overloaded: when too many requests are in flight.
         :raises ValueError, TypeError: when the arguments do not fit the command.
@@ -97,6 +114,7 @@ class CallsInFlight:
         self._last_tag += 1
         tag = b"%x" % self._last_tag
         codec = call.codec
+        # The fast codec returns ``None`` for all but the most frequent requests.
         fast = write_request(codec.name, tag, arguments)
         data = codec.request(tag, arguments) if fast is None else fast
         size_bytes, calls = len(data), self._calls
@@ -106,11 +124,14 @@ class CallsInFlight:
             self._waiting_large.append(call)
             return None
         if not calls:
+            # An idle connection is not watched, so `expire` would take old signs of life for new.
             self._has_new_answer = self.has_progress = False
             self._timeouts.watch(self)
         elif (
             len(calls) >= self._calls_max or self._bytes + size_bytes > self._bytes_max
         ) and not call.may_be_parked:
+            # `_give_room` wakes calls whenever the connection is not full. A call that only lacks
+            # room for its own bytes would be woken at once, again and again.
             if self._is_full() and call.wait_for_room():
                 self._waiting.append(call)
                 return None
@@ -119,6 +140,7 @@ class CallsInFlight:
         calls[tag] = call
         if call.deadline < self._earliest:
             self._earliest = call.deadline
+        # A long poll or a ping takes no place from other requests.
         if call.may_be_parked:
             self._calls_max += 1
         self._bytes += size_bytes
@@ -137,6 +159,7 @@ class CallsInFlight:
 
     def _waits_as_large(self, call: Call, size_bytes: int) -> bool:
         """On a full connection it first waits with all others, so that it passes none of them."""
+        # Small requests may keep a quarter of the room, so a larger request might never fit.
         is_large = self._small_bytes_max < size_bytes <= self._bytes_max * 3 // 4
         is_exempt = call is self._in_turn or call.may_be_parked or self._is_full()
         return is_large and not is_exempt and call.wait_for_room()
@@ -222,6 +245,15 @@ class CallsInFlight:
         return bool(self._calls)
 
     def _expire_in_flight(self, now: float) -> None:
+        """Fail the requests in flight whose time is up, and decide which error each gets.
+
+        1. Just after a pause of this process, each overdue request gets more time, once.
+        2. A request stays while a transfer or a long round trip extends its deadline.
+        3. An overdue request that is still in the send queue fails with `NotSent`, because it
+           certainly had no effect. Any other fails with `NoAnswer`.
+        """
+        # The answers may be unread in the socket. Without `had_grace`, a process that pauses all
+        # the time would never time out.
         if now < self._timeouts.grace_until:
             for each in self._calls.values():
                 if each.deadline <= now and not each.had_grace:
@@ -235,12 +267,16 @@ class CallsInFlight:
         unsent = self._withdraw(overdue) if overdue else ()
         for tag in overdue:
             call = self._end(tag)
+            # The callback of an earlier failure may have ended this call.
             if call is not None:
                 within = f"within {call.timeout_seconds:.3g} s"
                 if tag in unsent:
                     call.failed(NotSent(f"the connection had no room for it {within}"))
                 else:
                     error = NoAnswer(_TOO_SLOW if self.is_transferring else f"no answer {within}")
+                    # A peer that was heard in the second half of the timeout is alive, and must not
+                    # count as silent. A longer span would excuse a peer that froze just after the
+                    # request; a shorter span would blame a slow peer.
                     error.is_overtaken = now - self._answered_at < call.timeout_seconds / 2
                     call.failed(error)
         self._earliest = min([call.deadline for call in self._calls.values()], default=inf)

@@ -15,7 +15,8 @@ from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.admission_control import AdmissionControl
 
 TIMEOUT_MS_MIN: Final = 1000
-"""A poll with a shorter timeout asks for a prompt answer."""
+"""A poll with a shorter timeout asks for a prompt answer. With a lower threshold, such polls would
+be delayed too. With a higher threshold, more polls bypass admission."""
 
 
 class DelayedPolls:

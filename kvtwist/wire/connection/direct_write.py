@@ -19,24 +19,32 @@ from twisted.internet import tcp
 from kvtwist.tls_transport import TlsTransport
 
 DIRECT_BYTES_MAX = 1 << 16
-"""What the socket does not accept is copied. For longer data, this copy would cost too much."""
+"""The longest direct write. What the socket does not accept is copied, and for longer data this
+copy would cost too much. With a lower limit, more writes pay for the transport's system calls."""
 
 
 def write_directly(transport: Any, data: bytes) -> bytes:
     """Write *data* to the socket of *transport*, if nothing else waits there.
 
+    Our own TLS layer encrypts the data first, and the same rules then apply to the transport below
+    it. The socket is used only for short data on an open TCP transport with empty buffers.
+
     :returns: the rest that the socket did not accept. Pass it to ``transport.write``.
     """
     if isinstance(transport, TlsTransport):
         records = transport.encrypt(data)
+        # The rest is encrypted already, so the caller must not get it back and encrypt it again.
         if rest := write_directly(transport.transport, records):
             transport.transport.write(rest)
         return b""
     if (
         not isinstance(transport, tcp.Connection)
+        # Buffered bytes must leave first. A missing attribute counts as a buffer with bytes.
         or getattr(transport, "_tempDataBuffer", True)
         or getattr(transport, "dataBuffer", True)
+        # Twisted's own TLS would be bypassed, and the data would leave as plain text.
         or transport.TLS
+        # The transport decides what happens to writes during and after its close.
         or not transport.connected
         or transport.disconnecting
         or len(data) > DIRECT_BYTES_MAX

@@ -19,9 +19,9 @@ from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.reader import BoxDispatcher
 
 BETWEEN_BYTES_MAX = 2 * FRAGMENT_BYTES_MAX
-"""How much a kvtwist peer can send between two fragments of a box, at most.
-
-These are a burst of small boxes, and a part of the next fragment."""
+"""How much a kvtwist peer can send between two fragments of a box, at most. These are a burst of
+small boxes, and a part of the next fragment. With a smaller allowance, a healthy peer could be
+dropped as too slow. With a larger one, a stalled box holds its memory for longer."""
 
 
 class _Observation(NamedTuple):
@@ -59,15 +59,21 @@ class IdleCheck:
     def reason_to_close(
         self, interval_seconds: float, dispatcher: BoxDispatcher, is_busy: bool, is_paused: bool
     ) -> str:
-        """The reason to close the connection, or an empty text. Call it every *interval_seconds*.
+        """Return why the connection must be closed, or an empty text if it may stay open.
+
+        Call it every *interval_seconds*. It first checks whether an unfinished box arrives too
+        slowly, because that box holds memory. Then it checks whether the peer has been idle for too
+        long.
 
         :param is_busy: whether this end works on a request of the peer.
         :param is_paused: whether this end does not read now, so that no box can make progress.
         """
         before, limits = self._last, self._limits
         progress_bytes = self.read_bytes - before.read_bytes
+        # A peer that waits for an answer, or reads a long one, sends nothing but is not idle.
         is_quiet = not (progress_bytes or is_busy or self.has_taken)
         self.has_taken = False
+        # While this end does not read, an unfinished box is not the fault of the peer.
         inside = (
             (None, None)
             if is_paused
@@ -75,10 +81,12 @@ class IdleCheck:
         )
         now = _Observation(self.read_bytes, inside, before.quiet_looks + 1 if is_quiet else 0)
         self._last = now
+        # Other boxes may come between fragments, so the total progress can hide a stalled box.
         is_late = self._is_joined_box_late(
             interval_seconds, inside[1], dispatcher.joiner.read_bytes
         )
         pairs = zip(before.inside, now.inside, strict=True)
+        # Only a box that was unfinished at both looks has had a whole interval to arrive.
         is_same_box = any(old is not None and old == new for old, new in pairs)
         if is_late or (
             is_same_box and progress_bytes < limits.box_bytes_per_second_min * interval_seconds

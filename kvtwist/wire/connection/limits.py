@@ -27,6 +27,10 @@ class ConnectionLimits:
         separately, and a single one may be larger.
     :ivar idle_seconds_max: the connection is closed if the peer does nothing for this time.
     :ivar box_bytes_per_second_min: the connection is closed if the peer sends a box more slowly.
+
+    Higher limits on counts and bytes let one peer occupy more memory. Lower ones refuse or drop
+    peers that only send bursts. Likewise, more lenient limits on time keep dead connections for
+    longer, and stricter ones drop peers that are only quiet or slow.
     """
 
     boxes: BoxLimits = field(default_factory=lambda: BoxLimits.for_values_of(16 << 20))
@@ -42,7 +46,8 @@ class ConnectionLimits:
 DEFAULT_LIMITS: Final = ConnectionLimits()
 
 VALUE_BYTES_MAX_MAX: Final = 256 << 20
-"""The largest possible setting of ``value_bytes_max``. Clients read values of this size."""
+"""The largest possible setting of ``value_bytes_max``. Clients read values of this size. A higher
+value lets one box occupy more memory. With a lower value, stored values could become unreadable."""
 
 MEMBER_BOXES: Final = BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX)
 """Limits for boxes from other members, whatever the node's own settings are.

@@ -8,8 +8,9 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 ENDED_PER_TICK_MAX: Final = 50
-"""The others end at the next ticks. More at once would delay the node's heartbeats, and the peer's
-other requests, because it asks again for each."""
+"""So many overdue polls end at one tick, and the others at the next ticks. More at once would delay
+the node's heartbeats, and the peer's other requests, because the peer asks again for each. With
+fewer, polls end further past their deadlines."""
 
 
 class ParkedRequests:

@@ -13,11 +13,15 @@ from kvtwist.wire.connection.connection import Connection
 
 BUSY_KEEPALIVE_SECONDS: Final = 3.75
 """An overloaded node gets a ping at the first tick after the client has sent nothing for so long.
-Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``."""
+Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``. A longer time
+could get the connection closed as idle, and a shorter time adds to the overload."""
 RARE_KEEPALIVE_SECONDS: Final = 7.75
-"""The same if the node has asked for rare pings."""
+"""`BUSY_KEEPALIVE_SECONDS` for a node that has asked for rare pings. A shorter time costs a node
+with thousands of idle clients more CPU time. A longer time notices a frozen node later, and must
+stay under 15 s, the least ``idle_seconds_max`` of a node that asks."""
 BUSY_EXTRA_TICKS: Final = 2
-"""An overloaded node answers late, and pings would add to its load."""
+"""Calls wait so many more ticks before an overloaded node gets a ping. Such a node answers late, so
+with fewer ticks, pings would add to its load. With more, its failure is noticed later."""
 
 
 class RegularPings:
@@ -84,16 +88,29 @@ class PingsOnDemand(RegularPings):
         return is_due
 
     def _is_due(self, needs_answer: bool, is_rare: bool) -> bool:
+        """Return whether a client must ping its node at this tick.
+
+        The method first estimates when the client last sent something, and counts the ticks for
+        which calls have waited without a read. Then each of these is a reason to ping:
+
+        1. Nothing has arrived since the last tick, unless pings are rare or the node is busy.
+        2. Calls have waited for a whole interval, or for longer at a busy node.
+        3. The client has sent nothing for so long that the node might close the connection as idle.
+        4. The link needs an answer, and an interval has ended.
+        """
         in_flight, now = self._connection.calls_in_flight, self._seconds()
         calls = in_flight.all()
         # A read alone does not show that the node hears the client: it may be a slow download.
+        # But if no call waited at the last tick, the read answers a request that was sent since.
         if self._has_heard and not self._waiting_ticks:
             self._sent_at = max(self._sent_at, self._ticked_at)
+        # No clock is read for a send, so its time is derived from the latest call's deadline.
         if calls:
             self._sent_at = max(self._sent_at, calls[-1].deadline - calls[-1].timeout_seconds)
         self._ticked_at = now
         self._waiting_ticks = 0 if not calls else 1 if self._has_heard else self._waiting_ticks + 1
         ticks_max = self.ticks_per_interval
+        # A long poll has a long timeout, so only a ping shows soon that its node has frozen.
         if in_flight.is_peer_busy and not any(each.may_be_parked for each in calls):
             ticks_max += BUSY_EXTRA_TICKS
         keepalive_seconds = RARE_KEEPALIVE_SECONDS if is_rare else BUSY_KEEPALIVE_SECONDS

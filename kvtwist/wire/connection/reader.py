@@ -29,10 +29,12 @@ from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
 
 INVALID_BOXES_MAX: Final = 100
 """How many useless boxes a connection may have: boxes that are neither a request nor an answer, and
-requests to an end without responders."""
+requests to an end without responders. A higher limit lets a broken peer cause more work and more
+unread errors. A lower limit drops a peer for a few stray boxes."""
 ANSWERS_LEFT_MIN: Final = 8
 """A batch is sent early only while at least so many received answers wait to be handled. With
-fewer, the time saved is not worth another write and another round of Raft."""
+fewer, the time saved is not worth another write and another round of Raft. With a higher threshold,
+the peer is idle more often."""
 
 
 class BoxDispatcher:
@@ -132,24 +134,37 @@ class BoxDispatcher:
         self.joiner.reader.clear()
 
     def _take(self, boxes: list[Box]) -> None:
+        """Pass on *boxes* in order, until one must wait. The rest is kept for `take_waiting`.
+
+        A request waits if requests that await admission have taken its room. After each box, the
+        method returns if the connection has ended, and flushes the batch if that is large or the
+        peer is idle. It then stops if the connection's time slice is over, or the writer is full.
+        """
         writer, queue, last = self._writer, self.run_queue, len(boxes) - 1
         for at, box in enumerate(boxes):
             # Requests that only wait for admission are no reason to refuse another.
+            # So stop reading, and try this box again when the run queue comes back.
             if queue and self._requests.waiting and not self._requests.has_room_for(box):
                 writer.pause_reading()
                 queue.wait(self._resume)
                 self._keep_waiting(boxes[at:])
                 return
             self._box_received(box)
+            # Handling the box has closed the connection.
             if self._is_over:
                 return
+            # Only a write shows whether the transport is full. A client also writes early so that
+            # the node can work on new requests while the client handles the other answers.
             if writer.batched_bytes > BATCH_BYTES_MAX or (
                 last - at >= ANSWERS_LEFT_MIN and self._leaves_peer_idle()
             ):
                 writer.flush()
+            # Let other connections and the timers run. After the last box there is nothing to put
+            # off, and a full writer resumes by itself when the peer has read.
             if queue is not None and at < last and not writer.is_full and queue.is_over():
                 writer.pause_reading()
                 queue.wait(self._resume)
+            # Either the peer does not read its answers, or `pause_reading` above has set this.
             if writer.is_full:
                 self._keep_waiting(boxes[at + 1 :])
                 return
@@ -160,6 +175,7 @@ class BoxDispatcher:
         If it took them all, the two ends would work by turns instead of at the same time.
         """
         writer = self._writer
+        # A smaller share would cost more writes; with a larger one, the peer runs out of work.
         is_half = 2 * writer.batched_count >= self._calls.count()
         return is_half and not self._has_responders and writer.is_alone_in_batch
 

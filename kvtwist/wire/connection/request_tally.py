@@ -82,7 +82,10 @@ class RequestTally:
         }
 
     def durations(self) -> Histogram:
-        """Of all requests but long polls. An answer at once takes less than the first bound."""
+        """Return a histogram of the durations of all requests but long polls.
+
+        A request that was answered at once counts in the first bucket.
+        """
         durations = Histogram()
         durations.counts = [self.at_once + self.late[0], *self.late[1:]]
         durations.sum_seconds = self.late_seconds

@@ -15,14 +15,28 @@ from collections.abc import Callable
 from typing import Any, Final
 
 READ_SECONDS: Final = 0.15
+"""The time for all reads from clients in one iteration. More delays the node's heartbeats and
+commits. With less, requests stay unread in the sockets, where the node cannot even refuse them."""
 SLICE_SECONDS: Final = 0.02
+"""The time for one read while no other connection waits. A longer slice lets one client delay all
+others. A shorter slice splits bursts into smaller batches."""
 CROWDED_SLICE_SECONDS: Final = 0.002
-"""The time for a read while other connections wait. One reactor iteration can have many reads."""
+"""The time for a read while other connections wait. One reactor iteration can have many reads. With
+a longer slice, fewer connections get a turn in an iteration. With a shorter slice, more time goes
+into pausing and resuming them."""
 OVERDUE_SECONDS: Final = 1.0
+"""In a flood, a connection in `RunQueue.on_overdue` is closed after so long without a read. With
+more, the node parses attempts that have timed out. With less, it drops clients that still wait."""
 FLOOD_CONNECTIONS_MIN: Final = 16
+"""So many waiting connections are a flood. With a lower threshold, a few clients with long bursts
+would be dropped. With a higher threshold, a flood from fewer clients would go on."""
 DECAY: Final = 0.9
-"""In each iteration, the time that a connection has used counts less by this factor."""
+"""In each iteration, the time that a connection has used counts less by this factor. With a smaller
+factor, a flooding client soon counts as light again. With a larger factor, one burst puts a client
+last for longer."""
 FORGOTTEN_SECONDS: Final = 1e-4
+"""A connection whose used time has decayed to this is forgotten. A lower threshold keeps more
+entries to update in each iteration. A higher threshold makes light connections look alike."""
 
 
 class RunQueue:
@@ -73,7 +87,16 @@ class RunQueue:
             self._reactor.callLater(0, self._next_iteration)
 
     def _next_iteration(self) -> None:
+        """Begin a reactor iteration: decide which waiting connections read, and for how long.
+
+        1. In a flood, close the connections in `on_overdue` that have waited too long.
+        2. Let the time that each connection has used decay.
+        3. Resume the connections, those that have used the least first, until `READ_SECONDS` are
+           spent. A light connection gets a whole slice, and the others share one.
+        """
         self._spent_seconds, self._has_timer, self.is_exhausted = 0.0, False, False
+        # Clients up to 0.7.0 retry faster than the node can read their expired attempts. Closing
+        # the connection discards those attempts.
         if len(self._waiting) >= FLOOD_CONNECTIONS_MIN:
             long_ago = self._seconds() - OVERDUE_SECONDS
             for resume, began in [*self._waiting.items()]:
@@ -84,6 +107,8 @@ class RunQueue:
         used = self._used_seconds = {
             each: DECAY * seconds for each, seconds in past.items() if seconds > FORGOTTEN_SECONDS
         }
+        # Light means under half of the mean. With the mean itself, about half of the connections of
+        # an even flood would get whole slices; with much less, hardly any bystander would.
         light_seconds = sum(used.values()) / max(1, 2 * len(used))
         try:
             for resume in sorted(self._waiting, key=lambda each: used.get(each, 0.0)):
@@ -94,12 +119,16 @@ class RunQueue:
                 self._slice_seconds = SLICE_SECONDS if seconds < light_seconds else shared_seconds
                 began = self._waiting.pop(resume)
                 resume()
-                if resume in self._waiting:  # it has still not read from its socket
+                # It has only worked on buffered bytes, and has still not read from its socket. So
+                # its wait goes on, and can become overdue.
+                if resume in self._waiting:
                     self._waiting[resume] = began
                 used[resume] = seconds + self.total_seconds - before
         finally:
             self._slice_seconds = CROWDED_SLICE_SECONDS if self._waiting else SLICE_SECONDS
+            # This runs after an exception too: nothing else would resume the paused connections.
             if self._waiting:
                 self._set_timer()
+            # The contention is over, so past use must not count in the next one.
             elif not self.is_exhausted:
                 used.clear()

@@ -23,10 +23,16 @@ from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
 
 HELLO_SECONDS: Final = 3.0
+"""The timeout of the second connection's `Hello`. With less, the handshake fails on the congested
+links that need the connection. With more, a failed attempt is replaced later."""
 SILENT_SECONDS: Final = 1.0
-"""It gets no pings, and counts as dead if a request meets so much more silence than its `Hello`."""
+"""The second connection gets no pings, and counts as dead if a request meets so much more silence
+than its `Hello`. With less, one slow answer discards it. With more, further renewals are sent into
+a dead connection."""
 GRACE_SECONDS: Final = 0.2
-"""A peer that resumes may answer the new connection first."""
+"""The first connection gets so much more time to answer, because a peer that resumes may answer the
+new connection first. With less, a working connection is closed. With more, a dead one is replaced
+later."""
 
 
 class SecondConnection:

@@ -15,6 +15,8 @@ from kvtwist.wire.connection.secure_transport import SecureTransport
 from kvtwist.wire.tls import NODE_HOST, Tls
 
 HANDSHAKE_SECONDS_MAX = 5.0
+"""The timeout of the TLS handshake. With less, clients of a busy node give up and add further
+handshakes to its load. With more, a frozen node holds up the attempt for longer."""
 
 
 @implementer(IStreamClientEndpoint)

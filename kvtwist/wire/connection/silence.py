@@ -11,14 +11,20 @@ from typing import Any, Final
 from kvtwist.wire.connection.connection import Connection
 
 PROBE_SECONDS: Final = 0.2
-"""If an answer is expected and nothing arrives for so long, the peer gets an extra ping."""
+"""If an answer is expected and nothing arrives for so long, the peer gets an extra ping. With less,
+ordinary slow answers cause pings. With more, a request waits longer at a frozen peer."""
 ANSWER_SECONDS: Final = 0.5
-"""The peer is silent if nothing arrives for so long after a ping, on top of the round trip."""
+"""The peer is silent if nothing arrives for so long after a ping, on top of the round trip. With
+less, a short pause of the peer counts as silence. With more, requests leave a frozen peer later."""
 REPORT_SECONDS: Final = 0.15
+"""The interval at which a lasting silence is reported again. A shorter interval costs more timers
+and callbacks. With a longer interval, the owner of the link reacts later."""
 
 
 class Silence:
-    """Of the peer of one link. It ends with the next byte that arrives, or with the connection.
+    """Notices and reports that the peer of one link sends nothing.
+
+    A silence ends with the next byte that arrives, or with the connection.
 
     :param ping: sends one, and calls `pinged`.
     :param report: called every `REPORT_SECONDS` of a silence. Without it there are no timers.

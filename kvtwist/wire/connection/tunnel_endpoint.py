@@ -25,7 +25,9 @@ from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.tls import Tls
 
 STEP_SECONDS: Final = 2.0
-"""The timeout of each step. A relay needs up to half of it to connect."""
+"""The timeout of each step. A relay needs up to half of it to connect. With less, the client could
+give up before the relay reports its result. With more, a frozen relay holds up the attempt for
+longer."""
 
 
 @implementer(IStreamClientEndpoint)
