@@ -56,12 +56,17 @@ _log = Logger(namespace="kvtwist.node")
 SETTINGS = RaftSettings(
     stall_ticks=40, eager_commit=False, narrow_reads=True, quiesce_after_ticks=20
 )
-"""Writing a large value may take longer than an election timeout. So a leader with a busy disk
-steps down only after ``stall_ticks``."""
+"""The Raft settings of all replicas.
+
+Writing a large value may take longer than an election timeout. So a leader with a busy disk steps
+down only after ``stall_ticks``. With fewer, large values cause elections; with more, a leader whose
+disk hangs blocks writes for longer. With a lower ``quiesce_after_ticks``, groups sleep and wake
+between requests; with a higher one, idle groups send more heartbeats."""
 
 
 LOADS_MAX = 1 << 12
-"""How often a replica can be loaded between two starts of its node."""
+"""How often a replica can be loaded between two starts of its node. Further loads would use the
+read numbers of the next start. A lower value could also repeat the numbers of earlier starts."""
 
 
 class ReplicaRecovery:
@@ -85,8 +90,12 @@ class ReplicaRecovery:
         self.inherited: dict[int, StoredState] = {}
 
     def load(self, topology: Topology) -> list[int]:
-        """Load or create the logs of the groups that this node has a replica of. Returns the ids of
-        these groups.
+        """Load or create the logs of this node's replicas, and return the ids of their groups.
+
+        1. Finish the restore of a backup, if there was one.
+        2. Load each log. A missing log is created empty, unless its replica is an heir.
+        3. Sync the new logs, together with the removal of unfinished snapshots.
+        4. Check all logs against their watermarks, which detect a store that was rolled back.
 
         :raises StorageError: when the store is damaged, or older than its watermarks.
         """
@@ -96,11 +105,15 @@ class ReplicaRecovery:
         loaded = {group: self._load(group) for group in local}
         batch = remove_orphans(self._directory.engine)
         new = [group for group, restored in loaded.items() if restored is None]
+        # An heir gets its log together with the map that names it, so a missing log was lost. An
+        # empty log would not match the states that the heir has inherited.
         if lost := [group for group in new if topology.is_heir(group, local[group])]:
             raise StoreDamaged(f"the log of group {lost[0]} is missing")
         self._create(batch, topology, new)
+        # An ordinary restart changes nothing, and needs no sync.
         if batch:
             self._directory.engine.commit(batch, sync=True)
+        # The logs that were just created are read back, so that they are checked too.
         self._loaded = {group: restored or self._load(group) for group, restored in loaded.items()}
         self._directory.check_watermarks(
             {group: (local[group], each) for group, each in self._loaded.items() if each}
@@ -147,6 +160,9 @@ class ReplicaRecovery:
     ) -> list[int]:
         """Put into *batch* what the later *topology* changes in the replicas of this node.
 
+        First the *ended* replicas are deleted, except for the states that heirs take over. Then
+        each heir gets a log that continues those states. The other *added* replicas begin empty.
+
         :param states: of the partitions that have run until now, by stored id.
         :returns: the stored ids of the states that it deletes.
         """
@@ -154,7 +170,9 @@ class ReplicaRecovery:
         kept = {id for group in heirs for id in topology.stored_ids(group)}
         ids = [id for group in ended for id in self._topology.stored_ids(group)]
         for id in ids:
+            # A state that an heir takes over stays on the disk, and loses only its old log.
             (remove_log if id in kept else remove_group)(batch, id)
+        # This follows the deletions, because a new log may have the id of an ended one.
         for group in heirs:
             self._inherit(batch, topology, group, states)
         self._create(batch, topology, [group for group in added if group not in heirs])

@@ -12,9 +12,14 @@ from collections import deque
 from typing import Final
 
 BURST_TICKS: Final = 5
-"""There is no limit until a write has waited for so long."""
+"""There is no limit until a write has waited for so long. With less, a burst that would drain at
+once is refused. With more, the queue grows for longer before the limit applies."""
 QUEUE_TICKS: Final = 40
+"""The queue may hold the writes of so many ticks. With more, accepted writes time out in the log.
+With fewer, the limit throttles slow disks and links, whose commits take about that long."""
 WRITES_MIN = 64
+"""So many writes may always wait. With fewer, a short stall refuses even a light load. With more,
+more writes get an unknown outcome when the group cannot commit."""
 _NO_LIMIT: Final = 1 << 29
 
 

@@ -32,26 +32,38 @@ from kvtwist.core.raft.log import total_bytes
 from kvtwist.core.raft.progress import SendMode
 
 LOG_ENTRIES_MAX = 2048
+"""A log with more entries for each partition of its group is cut to half. A higher limit needs more
+memory. With a lower limit, a follower needs a snapshot after a shorter absence."""
 LOG_BYTES_MAX = 1 << 20
-"""A log with more entries or more bytes is cut to half. A single entry may be larger. Both are
-for each partition of its group."""
+"""`LOG_ENTRIES_MAX` for the bytes of the log, with the same trade-off. A single entry may be
+larger."""
 LOW_LOG_BYTES_MAX: Final = 16 << 10
-"""The limit on a low disk, where the values in old entries must not outlast their deletion."""
+"""The limit on a low disk, where the values in old entries must not outlast their deletion. With a
+higher limit, deletes free less space. A lower limit costs more cuts."""
 HELD_LOG_FACTOR = 32
-"""For active followers the log may grow to so many times its limit."""
+"""For active followers the log may grow to so many times its limit. With less, a burst of writes
+makes a slower follower need a snapshot. With more, that follower costs the leader more memory."""
 CATCH_UP_LOGS_BYTES_MAX = 256 << 20
-"""For their holds, the logs of a node may grow to so many bytes together."""
+"""For their holds, the logs of a node may grow to so many bytes together. More needs more memory.
+With less, a copy under load is outdated before it ends, and begins again."""
 REPLAY_DATA_BYTES_MIN = 1 << 20
-"""With less data for each partition, a copy is so cheap that no log is held for a replay."""
+"""With less data for each partition, a copy is so cheap that no log is held for a replay. A higher
+threshold causes more copies. With a lower threshold, small groups hold logs and gossip their
+matches too."""
 REPLAYED_ENTRY_BYTES_MIN = 256
-"""In a replay, a smaller entry takes about as much time and memory as one of this size."""
+"""In a replay, a smaller entry takes about as much time and memory as one of this size. With less,
+a replay of many small entries is chosen although a copy is faster. With more, the reverse
+happens."""
 CUT_ENTRIES_MAX = 1 << 15
-"""Dropping a million entries at once would stop the reactor for an election timeout."""
+"""One cut drops at most so many entries. Dropping a million at once would stop the reactor for an
+election timeout. With a lower limit, a long log needs more cuts to shrink."""
 INACTIVE_TICKS = 40
-"""A follower that has sent nothing for so long is not active."""
+"""A follower that has sent nothing for so long is not active. With less, a short pause costs a
+follower its hold. With more, the log grows for longer for a dead follower."""
 _CUTS_PER_LIMIT = 8
 """Each cut drops at least this fraction (1/8) of the limit, because each cut costs the disk a
-write."""
+write. A larger number allows more such writes. With a smaller number, entries that nobody needs
+stay for longer."""
 
 
 class Match(NamedTuple):
@@ -209,20 +221,37 @@ class Compaction:
         return replica in self.catching_up and (replica in self._held or self.is_long)
 
     def _wanted_holds(self) -> list[tuple[int, _Hold]]:
-        """Each with the last entry that its replica does not need."""
+        """Return the holds that other replicas need, each with the last entry that may be dropped.
+
+        1. A leader holds the entries after a snapshot that is on its way, and otherwise those that
+           an active follower lacks. For a learner or after a snapshot, that is a hold for a copy.
+        2. Each replica holds what the other voters lack, for a replay.
+        3. A hold is left out if the log has already dropped an entry that it needs.
+
+        `_first_hold` decides which of these holds the log can afford.
+        """
         raft, wanted = self._raft, []
         compacted_index, configuration = raft.log.compacted_index, raft.configuration
         for replica, progress in raft.progress().items():
+            # A copy may hold more than an active follower, or it might have to begin again and
+            # again.
             is_copy = replica in self.catching_up or replica in configuration.learners
             hold = _Hold.COPY if is_copy else _Hold.ACTIVE_FOLLOWER
             if (index := self._held.get(replica)) is not None:
                 wanted.append((max(index, progress.match), hold))
+            # A follower whose snapshot has not begun cannot use the log, and a silent one may be
+            # gone.
             elif progress.sending is not SendMode.SNAPSHOT and self._is_active(replica):
-                wanted.append((max(progress.match, compacted_index), hold))  # a new leader has 0
+                # A new leader has a match of 0, which must not count as too late.
+                wanted.append((max(progress.match, compacted_index), hold))
+        # A small group is cheaper to copy, and a low disk needs the space.
         if self._is_large() and not self.is_disk_low:
             matches = self.matches()
             for replica in configuration.voters:
+                # A voter that stands back must not get these entries anyway.
                 if replica != raft.replica and replica not in self.standing_back:
+                    # Without news, assume that the voter needs the whole log as it was loaded.
+                    # Gossiped news is old, so `note_match` may have assumed a later index.
                     index = matches.get(replica, self._loaded_index)
                     wanted.append((max(index, self._assumed_matches.get(replica, 0)), _Hold.REPLAY))
         return [each for each in wanted if each[0] >= compacted_index]  # else it is too late
@@ -288,6 +317,7 @@ class Compaction:
         """The last entry to drop, which is *last* at most, and the bytes that are left then."""
         log = self._raft.log
         index, size_bytes = log.compacted_index, self._log_bytes
+        # Keeping more than half would need more cuts; keeping less would serve fewer followers.
         kept = self._partitions * LOG_ENTRIES_MAX // 2
         for entry in log.entries(index + 1, last):
             if log.last_index - index <= kept and size_bytes <= bytes_max // 2:

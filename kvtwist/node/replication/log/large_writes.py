@@ -21,14 +21,20 @@ from kvtwist.node.replication.log.proposals import dropped_error
 from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
-"""Large writes wait while the log has more uncommitted bytes."""
+"""Large writes wait while the log has more uncommitted bytes. With a higher limit, a lock's renewal
+waits behind more bytes. With a lower limit, fewer large values are in flight, which slows down a
+bulk load."""
 ROUND_BYTES = 8 << 20
 """So much goes on in each round, however long the log is. A round takes a round trip, so this is
-the least that a distant leader commits in one."""
+the least that a distant leader commits in one. Smaller rounds lower that throughput, and larger
+rounds delay small writes for longer."""
 WAITING_BYTES_MAX = 56 << 20
-"""With the bytes in the log, this is Raft's ``uncommitted_bytes_max``."""
+"""With the bytes in the log, this is Raft's ``uncommitted_bytes_max``. Further writes are refused.
+A higher limit needs more memory, and a lower limit refuses bursts that a log of their own would
+accept."""
 _REQUEST_BYTES = 256
-"""A waiting write counts so much more than its values, so that deletes are bounded too."""
+"""A waiting write counts so much more than its values, so that deletes are bounded too. With less,
+more small writes can wait than the limit has memory for. With more, they are refused sooner."""
 
 
 def _uses(command: Logged) -> dict[bytes, bool]:

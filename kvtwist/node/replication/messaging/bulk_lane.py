@@ -29,10 +29,20 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 from kvtwist.wire.codecs.raft_codec import ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX, Item
 
 LARGE_BYTES: Final = 64 << 10
-"""Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
+"""Messages with more bytes of entries use the bulk link, so that no pulse waits for them. With a
+higher threshold, node heartbeats wait behind longer messages. With a lower threshold, ordinary
+appends queue behind large values and snapshots."""
 HUGE_BYTES: Final = 6 << 20
+"""A larger append waits for a tick (rule 4), and marks the node as busy. With a higher threshold,
+encoding delays heartbeats without that grace. With a lower threshold, more appends are limited to
+one in a tick, and failures are noticed late more often."""
 BULK_TICKS: Final = 20
+"""A replica's appends stay on this lane for so long after a large one (rule 1). With less, an
+append on the control link may overtake earlier ones. With more, small appends share the bulk link
+for longer."""
 _HEADER_BYTES_MAX: Final = 128
+"""An upper bound for the bytes of an append besides its entries. With less, a box could exceed the
+room that was checked. With more, fewer appends share a box."""
 
 
 def is_large(message: AppendRequest) -> bool:
@@ -108,7 +118,11 @@ class BulkLane:
             stream.unanswered = range(0)
 
     def take(self, has_room: Callable[[int], bool], sends_fragments: bool) -> list[Item]:
-        """The messages for the next box; none if all must wait.
+        """Choose the appends for the next box, at most one of each replica; none if all must wait.
+
+        The replicas take turns. One is skipped while its last append is still leaving in fragments,
+        if its next append needs fragments while another has them, or if that append is huge and may
+        not leave yet. The box ends when it is full, or the connection has no more room.
 
         :param has_room: whether the connection accepts a box of so many bytes.
         :param sends_fragments: whether a part of an earlier large box has yet to leave.
@@ -118,25 +132,32 @@ class BulkLane:
         items: list[Item] = []
         payload_bytes, is_reserved = 0, False
         for key, stream in [*self.streams.items()]:
+            # A small box would overtake the fragments, and Raft would take the gap for a loss.
             if not stream.waiting or stream is self._in_fragments:
                 continue
             message = stream.first()
             size_bytes = total_bytes(message.entries) + _HEADER_BYTES_MAX
             needs_fragments = size_bytes > PAYLOAD_BYTES_MAX
             is_huge = size_bytes > HUGE_BYTES
+            # Only one box at a time travels in fragments. Small appends of others may pass it.
             if needs_fragments and (sends_fragments or is_reserved):
                 continue
             if is_huge and not self.may_send_huge:
-                is_reserved = True  # or the fragments of others would always be in its way
+                # It waits for a tick (rule 4). Meanwhile no later append may begin its fragments,
+                # or those would always be in its way.
+                is_reserved = True
                 continue
             payload_bytes += size_bytes
+            # The first append may have any size, but others must not make the box need fragments.
             if items and payload_bytes > PAYLOAD_BYTES_MAX:
                 break
             # Near the size of a fragment, the box may count as a small or as a large one.
+            # The two kinds have separate limits, so both must have room.
             if not (has_room(payload_bytes + ENVELOPE_BYTES_MAX) and has_room(payload_bytes)):
                 break
             stream.sent(message)
             items.append((key[0], message))
+            # This replica goes to the end of the line.
             self.streams[key] = self.streams.pop(key)
             if needs_fragments:
                 self._in_fragments = stream

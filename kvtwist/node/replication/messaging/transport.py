@@ -51,15 +51,19 @@ from kvtwist.wire.connection.link import Link
 
 PULSE_SECONDS: Final = 0.195
 """The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little
-less than four ticks, because ticks are not exact."""
+less than four ticks, because ticks are not exact. With a longer interval, one late heartbeat comes
+closer to an election timeout. A shorter interval wakes idle nodes more often."""
 NEWS_TICKS: Final = 20
-"""So often does a node pass on the lineages that have changed."""
+"""So often does a node pass on the lineages that have changed. A shorter interval costs more
+messages. With a longer interval, the members' evidence of a rolled-back disk is older."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
 """So many connections of one member accept large boxes: its two links, and earlier connections that
-are not closed yet."""
+are not closed yet. With more, one member can occupy more memory. With fewer, a link in use could
+refuse entries after a reconnect."""
 HOSTS_MAX: Final = 16
 """So many IP addresses of one member are logged. A member has one or two. More of them are an
-attack, which must not fill the log."""
+attack, which must not fill the log. With a lower limit, the log could miss the address of an
+impostor."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -160,7 +164,12 @@ class RaftTransport:
         self._peers_of_node.on_change(self._link_changed)
 
     def follow(self, topology: Topology) -> None:
-        """Send messages to the members where this topology says that they are."""
+        """Make the peers of this transport match the members and addresses in *topology*.
+
+        1. Remove each peer that is no member any more, or has another data directory.
+        2. Add the new members, and switch to the new links of members that have moved.
+        3. Allow large boxes from exactly the members that now have replicas.
+        """
         self._groups = topology.groups
         self._liveness.follow(topology)
         self.connections.holders = {
@@ -168,6 +177,7 @@ class RaftTransport:
         }
         identities = {member.name: member.identity for member in topology.members}
         for known in [*self._peers.values()]:
+            # Votes belong to a data directory, so the same name with a new identity is a new peer.
             if identities.get(known.member.name) != known.member.identity:
                 self._remove(known)
         for member in topology.members:
@@ -178,9 +188,12 @@ class RaftTransport:
             peer = self._peers.get(member.name)
             if peer is None:
                 self._peers[member.name] = _Peer(member, control, bulk)
+            # The member has another address. Failed dials to the old one say nothing about it.
             elif peer.control is not control:
                 peer.member, peer.control, peer.bulk = member, control, bulk
                 peer.failed_dials = 0
+                # This link is up already, so `_link_changed` will not report that the member is
+                # reachable again, and may have missed entries.
                 if leads_to(control, member.name):
                     self._on_return(member.name)
         for peer in self._peers.values():
@@ -273,18 +286,30 @@ class RaftTransport:
     def _send(
         self, peer: _Peer, link: Link, items: list[tuple[int, Message]], news: bytes = b""
     ) -> None:
+        """Send *items* to *peer* over *link*. Without items, send a node heartbeat.
+
+        Nothing is sent unless the link leads to that member. Each box says whether this node is
+        willing to lead, and has its lineage, or *news* of lineages. Only a heartbeat also reports
+        the room on the disk, and whether the node is busy. A box that finds no room is dropped,
+        because Raft repeats what is lost.
+        """
+        # The link is down, or another member answers at that address.
         if not leads_to(link, peer.member.name):
             return
         for payload in write_messages(items) if items else (b"",):
             arguments = {
                 "cluster": self._cluster_id,
                 "messages": payload,
+                # Until it has tried all members, this node ignores Raft messages, so it cannot
+                # lead.
                 "willing": self.is_willing and self.has_tried_all,
                 "lineages": news or self._witness.own or None,
                 "room": None if items else self.room_bytes,
             }
+            # The room for cleanups matters only once ordinary writes have none.
             if not items and self.room_bytes == 0:
                 arguments["cleanup_room"] = self.cleanup_bytes
+            # The members then excuse late heartbeats, instead of starting elections (`Grace`).
             if not items and self._grace.is_busy:
                 arguments["busy"] = True
             if not link.send_one_way(RaftMessages, arguments):
@@ -326,7 +351,9 @@ class RaftTransport:
         if arguments.get("busy"):
             self._grace.note_busy_member()
         self.on_room(peer.member.name, arguments.get("room"), arguments.get("cleanup_room"))
-        self._send_due_pulses(PULSE_SECONDS / 2)  # ours leave at the same moment
+        # Send ours at the same moment, so that idle nodes wake up once. A smaller part of the
+        # interval would cause extra heartbeats; with a larger part, fewer would coincide.
+        self._send_due_pulses(PULSE_SECONDS / 2)
 
     def _deliver(self, peer: _Peer, name: str, payload: bytes) -> None:
         if len(payload) > HUGE_BYTES:
@@ -536,5 +563,7 @@ class RaftTransport:
                 self._on_return(peer.member.name)
             elif link.connection is None:
                 peer.failed_dials += 1
+                # The first is the loss of the connection, which a live member can cause too.
+                # Waiting for a third would delay the election by another dial.
                 if peer.failed_dials == 2:
                     self._liveness.refused(peer.member.name)
