@@ -35,9 +35,14 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.driving.replica import Replica
 
 BALANCE_TICKS: Final = 10
+"""The length of a round of balancing. Shorter rounds cost an idle node more CPU time. With longer
+rounds, a slow leader hands over later."""
 HANDOVERS_MAX: Final = 8
-"""Groups handed over in one round."""
+"""So many groups are handed back to their owners in one round. Each transfer pauses writes, so more
+would interrupt more partitions at once. With fewer, the load takes longer to even out."""
 DELAY_ROUNDS_MAX: Final = 128
+"""The longest backoff between two hand-overs of a group. With less, a node that restarts again and
+again interrupts its partitions more often. With more, it leads later once it is stable."""
 
 
 class LeaderBalancer:
@@ -69,7 +74,17 @@ class LeaderBalancer:
         busy: Container[int] = (),
         is_very_slow: bool = False,
     ) -> None:
-        """Hand groups over to better leaders. Called every `BALANCE_TICKS`.
+        """Decide which of the groups that this node leads to hand over. Called every
+        `BALANCE_TICKS`.
+
+        The first of these reasons that applies keeps a group here:
+
+        1. This node is its best leader (`_cause`).
+        2. The round has had its `HANDOVERS_MAX`, or the group backs off after an earlier hand-over.
+        3. The leader is sending a snapshot, and the cause can wait.
+        4. The only cause is balance, and the group is *busy*.
+
+        Any other group is handed over if it has a successor, and its backoff then doubles.
 
         :param busy: the groups that stay, unless this node is slow.
         :param is_very_slow: whether this node is so slow that a copy is no reason to stay.
@@ -83,21 +98,29 @@ class LeaderBalancer:
             facts = self._facts(group, replica)
             cause = _cause(group, replica, facts)
             if cause is None:
+                # The leadership is where it belongs, so the next backoff starts short again.
                 self._attempts.pop(group.id, None)
                 continue
             if not handovers_left or self._rounds < self._next_round.get(group.id, 0):
                 continue
+            # The next leader would begin the copy again. But this leader must not stay if it cannot
+            # read the snapshot, or can hardly serve requests.
             may_stay = cause not in ("unreadable", "replay", "link") and not is_very_slow
             if may_stay and replica.followers.is_copying:
                 continue
             if cause == "owner":
+                # A change of replicas, or a pause of writes on slow disks, outweighs an even load.
                 if group.id in busy:
                     continue
+                # Note the members that are passed over, so that status can say why.
                 self.distant.update(too_distant(group, facts))
                 self.flapping.update(flapping_owners(facts))
             if self._hand_over(group, replica, facts, cause):
+                # Only hand-overs for balance count. An impaired node should give up all groups.
                 handovers_left -= cause == "owner"
                 attempt = self._attempts.get(group.id, 0)
+                # The transfer may fail, or the leadership may come back. A first delay under two
+                # rounds would be none; a longer one would repeat a failed transfer later.
                 delay = int(backoff(attempt, 2, DELAY_ROUNDS_MAX))
                 self._next_round[group.id] = self._rounds + delay
                 self._attempts[group.id] = attempt + 1

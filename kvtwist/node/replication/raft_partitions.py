@@ -46,7 +46,9 @@ from kvtwist.node.replication.serving.range_reads import (
 from kvtwist.storage.store import Store, StoreCondition
 
 DISK_QUEUE_SECONDS: Final = 0.15
-"""A saturated disk gets so much work at a time."""
+"""A saturated disk gets so much work at a time. With more, requests wait at the disk, where they
+neither take turns nor can be refused. With less, the disk may run idle while requests wait for
+admission."""
 _OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum
 
 
@@ -117,7 +119,15 @@ class RaftPartitions:
         return leader or ""
 
     def submit(self, number: int, request: SubmittedRequest) -> None:
-        """Propose a write, or start a read. *request* is called back.
+        """Propose a write, or start a read, at the leader of a partition. *request* is called back.
+
+        A read starts at once, and any voter may serve a stale one. A write is checked in this
+        order:
+
+        1. It is refused if the disk accepts no writes.
+        2. It is refused with `KeyLocked` if a transaction holds one of its keys.
+        3. It is shed if too many writes wait in the log, unless `_may_shed` exempts it.
+        4. It waits in front of a shared log if `LargeWrites` says so. Otherwise it is proposed.
 
         :raises NotLeader: when another node leads the partition.
         :raises KeyLocked: when a write must wait in the `Partition.lock_queue`.
@@ -125,6 +135,7 @@ class RaftPartitions:
         """
         replica = self.leading_replica(number, request.is_stale)
         if request.is_read:
+            # A recent read needs no round of heartbeats if a majority has confirmed one lately.
             is_recent = request.is_recent
             error = (
                 replica.submit_recent_read(request) if is_recent else replica.submit_read(request)
@@ -133,18 +144,23 @@ class RaftPartitions:
             if self._store.condition is not _OPEN:
                 raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
             entry = request.entry(replica.stamp_ms(), replica.log.generation)
+            # The state machine would refuse the entry too, but only after it has cost a commit.
             if replica.lock_queue.held:
                 _check_turn(replica, entry)
+            # A refused write is certainly not done. One that times out in the log is unknown.
             if replica.is_overloaded and _may_shed(replica, entry):
                 raise Overloaded(
                     f"partition {number} is behind with its writes, because of load, slow disks or "
                     "a lost majority: try again later"
                 )
             log = replica.log
+            # In a shared log, large values would delay the locks of all partitions. A stopped
+            # replica would never resume the write, so `submit_write` must refuse it.
             may_wait = log.partition_count > 1 and log.stop_reason is None
             if may_wait and log.large_writes.must_wait(entry):
                 resume = partial(self._resume, replica, replica.raft.term, request, entry)
                 log.large_writes.add(entry, resume)
+                # The coordinator counts a waiting joint commit among the open transactions.
                 replica.waiting_joint_commits += isinstance(entry, JointCommit)
                 return
             error = replica.submit_write(entry, request)
@@ -213,7 +229,7 @@ class RaftPartitions:
         return self._open_reader(self.leading_replica(number), is_confirmed)
 
     def applied_index(self, number: int) -> int | None:
-        """Of the replica here, in any role; ``None`` if none runs."""
+        """Return the applied index of this node's replica, in any role; ``None`` if none runs."""
         replica = self.replicas.partitions.get(number)
         return None if replica is None else replica.log.applied_index
 

@@ -25,9 +25,14 @@ from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.host import ReplicaHost
 
 CHECK_TICKS: Final = 5
+"""The interval between two checks. A shorter interval costs more CPU time. With a longer interval,
+a change of readiness is reported later."""
 QUICK_READ_TICKS: Final = 20
+"""A replica is current after a read that took at most so long. With more, it may be further behind
+when it counts as ready. With less, more replicas need all `READS_MAX` reads."""
 READS_MAX: Final = 10
-"""On a slow disk or link no read is quick."""
+"""A replica is current after so many reads, because on a slow disk or link no read is quick. With
+more, such a node is ready later. With fewer, it may be further behind by then."""
 
 
 @dataclass(slots=True)
@@ -79,18 +84,28 @@ class Readiness:
         return any(each.member == self._name and each.role != NEW for each in row.replicas)
 
     def _check(self) -> str:
-        """Start the reads that are due, and return what the node still lacks."""
+        """Start the reads that are due, and return what the node still lacks; empty if nothing.
+
+        A group in which this node votes is *behind* until the replica here is current. Any other
+        group is *missing* if this node's replica is still new, or if the group lacks a voter, which
+        this node may have to become. Missing groups are reported first.
+        """
         topology, replicas = self._host.topology, self._host.replicas.all()
+        # Keep the progress of running replicas only. One that was loaded again starts anew.
         self._progress = {e: self._progress.get(e) or _Progress() for e in replicas.values()}
+        # A joining member that is alive will soon be active, and the groups will grow for it. So a
+        # new node is not ready merely because the map has given it no replica yet.
         joining = (each.name for each in topology.members if each.state == JOINING)
         active = len(topology.active) + sum(map(self._host.is_alive, joining))
         missing = behind = 0
         for id, row in topology.groups.items():
             if self._is_voter(row):
+                # The map may list a replica that does not run here yet.
                 behind += id not in replicas or not self._is_current(replicas[id])
             elif row.replica_of(self._name) or _lacks_voter(topology, row, active):
                 missing += 1
         if missing:
+            # While moves are paused, waiting does not help, so name the remedy.
             paused = " (moves are paused: kvcli rebalance resume)" if topology.is_paused else ""
             return f"new replicas are not complete in {missing} of the Raft groups{paused}"
         return f"it is behind, or has no leader, in {behind} of its Raft groups" if behind else ""

@@ -38,15 +38,27 @@ from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 AMPLIFICATION: Final = 8
 """The room that a byte in flight needs: it is in a log entry and in a record, each of them in the
-write-ahead log and in a table, and other leaders write to the same disks."""
+write-ahead log and in a table, and other leaders write to the same disks. With a smaller factor,
+accepted writes can eat into the reserve. With a larger factor, writes are refused while there is
+room."""
 RECOUNT_SECONDS: Final = 0.005
+"""The bytes in flight are counted again at most so often. Counting reads the unapplied entries of
+all led groups, so a shorter interval costs CPU time. With a longer interval, an outdated count
+refuses more writes."""
 SMALL_SNAPSHOT_BYTES: Final = 64 << 10
+"""A snapshot of at most this size is never refused. With a higher limit, unchecked snapshots could
+fill an exhausted disk. With a lower limit, even a nearly empty partition could not replace its old
+data there."""
 SPARE_BYTES: Final = 2 << 20
-"""A larger snapshot must leave so much of an exhausted disk free."""
+"""A larger snapshot must leave so much of an exhausted disk free. With less, the snapshot may fill
+the disk completely. With more, snapshots that would free space are refused."""
 REPLACE_AFTER_SECONDS = 10.0
-"""A shorter lack of room may end by a compaction, or with the copy of another partition."""
+"""A replica is replaced after it has lacked room for so long. A shorter lack may end by a
+compaction, or with the copy of another partition, so less would delete data needlessly. With more,
+the group lacks a current replica for longer."""
 _ASK_SECONDS: Final = 2.0
-"""A request for a new replica ends so long after the last refusal. Leaders offer each second."""
+"""A request for a new replica ends so long after the last refusal. Leaders offer each second. With
+less, the request would lapse between two offers. With more, it would outlast the shortage."""
 _UNLIMITED: Final = 1 << 60
 
 
@@ -125,17 +137,28 @@ class Room:
         return True
 
     def refusal(self, group: Group, replica: Replica, command: Logged) -> KvtwistError | None:
-        """Why *replica* must not propose *command*; ``None`` if it may."""
+        """Return why the disks do not allow *replica* to propose *command*; ``None`` if they do.
+
+        1. The meta group is exempt, because a change of the map can make room.
+        2. `DiskFull`: the command alone exceeds the room of a majority of the voters.
+        3. `Unavailable`: it exceeds that room together with the writes in flight, so a retry may
+           work.
+
+        A command that passes is counted as in flight.
+        """
         if group.id == META:
             return None
         size_bytes = stored_bytes(command)
         voters = _voters(group, replica)
+        # A cleanup must write a little before it can delete, so it may use part of the reserve.
         known = self._cleanup_rooms if is_cleanup(command) else self._rooms
+        # A dead voter is in no quorum. One that has reported no room counts as unlimited.
         rooms = {
             name: known.get(name, _UNLIMITED) // AMPLIFICATION
             for name in voters
             if self._is_alive(name)
         }
+        # The least room within the majority that has the most: a minority may run short.
         allowed_bytes = min(sorted(rooms.values())[-majority(len(voters)) :], default=_UNLIMITED)
         if size_bytes > allowed_bytes:
             short = names([name for name, room in rooms.items() if room < size_bytes])
@@ -146,6 +169,7 @@ class Room:
                 setting="free_bytes_min",
             )
         if self._in_flight_bytes + size_bytes > allowed_bytes:
+            # The count is only an upper bound, so correct it before it refuses a write.
             self._recount()
         if self._in_flight_bytes + size_bytes > allowed_bytes:
             return Unavailable("the writes in flight may need all disk space over --free-bytes-min")
@@ -196,10 +220,15 @@ class Room:
     def check_snapshot(
         self, group: Group, replica: Replica, data_bytes: int, received_bytes: int
     ) -> None:
-        """Check the offer of a snapshot, where *received_bytes* is 0, or a later piece.
+        """Decide whether this node's disk has room for a snapshot that is offered or arriving.
 
-        The store compresses, so a first attempt runs until the disk is exhausted. After a refusal,
-        none begins unless all of its *data_bytes* fit.
+        *received_bytes* is 0 for the offer, and counts the data so far for a later piece.
+
+        1. A small snapshot always passes.
+        2. The store compresses, so a first attempt runs until the disk is exhausted. After a
+           refusal, each offer is checked too, and none begins unless all of its *data_bytes* fit.
+        3. The rest of the snapshot must leave `SPARE_BYTES` free. It must also stay above the
+           threshold of exhaustion, if it frees no space and the group can do without this replica.
 
         :raises DiskFull: the snapshot for *replica* must not go on.
         """
@@ -208,17 +237,22 @@ class Room:
             return
         shortage, now = self._shortage(replica), self._seconds()
         if shortage is not None and not received_bytes:
+            # Note since when the snapshot would fit if the old data were deleted (`to_replace`).
             helps = space.free_bytes + replica.data_bytes - size_bytes >= space.exhausted_bytes
             shortage.helps_since = min(shortage.helps_since, now) if helps else inf
         elif not space.is_exhausted:
             return
+        # Without an announced size, the bytes so far are the best estimate.
         grows = (data_bytes or received_bytes) >= replica.data_bytes
+        # The last room may go to a snapshot that shrinks the data, that restores a quorum, or that
+        # belongs to the meta group.
         can_wait = group.id != META and self._has_quorum_without(
             self._name, _voters(group, replica)
         )
         kept_bytes = max(SPARE_BYTES, space.exhausted_bytes if grows and can_wait else 0)
         missing_bytes = size_bytes - received_bytes + kept_bytes - space.free_bytes
         if missing_bytes > 0:
+            # Remember the refusal, so that the next offer is checked before its data is sent.
             shortage = self._shortages[replica] = shortage or _Shortage(replica.applied_index)
             shortage.refused_at = now
             raise DiskFull(
@@ -240,17 +274,23 @@ class Room:
         return [each.group for each in self._shortages if self._shortage(each)]
 
     def to_replace(self, groups: Mapping[int, Group]) -> Iterator[Replica]:
-        """The replicas here that can catch up only if their old data is deleted first.
+        """Yield the replicas here that can catch up only if their old data is deleted first.
 
-        All other members of such a group must be alive and have room, and be a majority.
+        Such a replica has refused snapshots for `REPLACE_AFTER_SECONDS` that would have fitted
+        without its old data, and still refuses them. All other members of its group must be alive
+        and have room, and be a majority.
         """
         for replica in self._shortages:
             shortage, group = self._shortage(replica), groups.get(replica.group)
+            # Skip a replica that has caught up, stopped or left the map, and one whose deletion
+            # would free nothing. The meta group is exempt.
             if shortage is None or group is None or group.id == META or not replica.data_bytes:
                 continue
             if (
                 shortage.refused_at - shortage.helps_since >= REPLACE_AFTER_SECONDS
+                # Without a recent offer, no leader may be there to fill a new replica.
                 and self._seconds() - shortage.refused_at <= _ASK_SECONDS
+                # The replacement deletes a copy of the data, so all other copies must be healthy.
                 and self._has_quorum_without(self._name, group.members)
                 and all(self._is_able(name) for name in group.members if name != self._name)
             ):

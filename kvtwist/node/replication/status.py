@@ -69,7 +69,14 @@ def partition_figures(
     stalls: Stalls,
     first_index: int,
 ) -> PartitionFigures:
-    """Compute the figures of the node that holds *replicas*.
+    """Compute the partition metrics of the node that holds *replicas*.
+
+    The meta group is left out. Each other replica adds to the figures as far as it qualifies:
+
+    1. Any replica counts its applied and synced entries.
+    2. A leader that can write, and has committed in its term, counts waiting entries and lags.
+    3. If it can also commit now, it counts its keys, and its partitions as complete or missing a
+       replica. So an unavailable partition is in neither figure.
 
     :param is_alive: must be false for a member whose disk is full, too.
     :param can_write: whether the disk accepts writes. Otherwise no partition is usable here.
@@ -83,6 +90,7 @@ def partition_figures(
         raft, group = replica.raft, groups[id]
         applied += max(0, replica.applied_index - first_index)
         synced += max(0, raft.last_index - first_index)
+        # A new leader serves nothing until it has committed an entry of its own term.
         if not (can_write and replica.leads and raft.log.term_at(raft.commit_index) == raft.term):
             continue
         status = describe(replica, group, is_alive, stalls)
@@ -92,11 +100,14 @@ def partition_figures(
         voters = len(status.voters)
         followers = [each.progress for each in status.others if each.is_voter]
         alive = [each for each in followers if each is not None and each.is_alive]
+        # A follower that needs a snapshot answers heartbeats, but acknowledges no entries.
         storing = sum(not each.needs_snapshot for each in alive)
+        # The leader itself is no voter while it is being removed.
         if status.is_stuck or status.is_voter + storing < majority(voters):
             continue
         key_count += status.key_count
-        # A new replica is missing only if there are too few others.
+        # Complete means that all voters are current, and are as many as the map wants. So a
+        # new replica that is still a learner is missing only if there are too few voters.
         current = status.is_voter + sum(each.has_caught_up for each in alive)
         is_complete = current == voters >= len(group.voters)
         complete += is_complete * len(replica.partitions)

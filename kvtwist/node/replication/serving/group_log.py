@@ -44,7 +44,7 @@ Refusal: TypeAlias = Callable[[Logged], "KvtwistError | None"]
 
 
 class GroupLog:
-    """That of one replica.
+    """The log of one replica, as its partitions share it.
 
     :param on_change: called when the replica may have work for `MultiRaft`.
 

@@ -26,7 +26,12 @@ from kvtwist.storage.states import items_end, scan_end, scan_group
 from kvtwist.storage.store import Store
 
 PAGES_PER_JOB_MAX = 32
+"""A trip to the store's thread takes no further read once it has so many pages. With more, the
+first page waits longer for the last. With fewer, small pages need more trips."""
 PAGES_PER_VIEW_MAX = 64
+"""At most so many partitions of a shared log are read from one view. With more, one scan occupies
+the store's thread for longer. With fewer, more partitions are read one by one, at different
+moments."""
 
 _Parts: TypeAlias = Sequence[tuple[Partition, ScanRange]]
 
@@ -254,6 +259,8 @@ class PageReader:
         pages = [page for each in results if not isinstance(each, Failure) for page in each]
         count = sum(len(page.records) for page in pages)
         if pages:
+            # A moving average. With a smaller divisor, one odd page would sway admission; with a
+            # larger one, the estimate would follow a change of the scans later.
             self.records_per_page += (max(1, count / len(pages)) - self.records_per_page) / 4
         return count
 
@@ -272,23 +279,35 @@ class PageReader:
 
 
 def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
-    """The first of these pages, up to the work of a full one: other reads wait for the thread."""
+    """Read the pages of the first *jobs* on the store's thread, each job from one view.
+
+    Other reads wait for the thread, so a trip does about the work of one full page. It ends before
+    a job of several pages if half of that work is done, after a page that was cut short or reaches
+    the limits, and at an error. The last result may lack pages. `PageReader._ended` queues the jobs
+    without a result again.
+    """
     results: _Results = []
     count = size_bytes = 0
     for job in jobs:
         pages: list[ScanPage] = []
+        # A job of several pages would probably be cut, and its pages would not be of one moment.
+        # The next trip has room for it. A lower threshold would cost more trips. The first job
+        # always runs, so that each trip makes progress.
         if results and len(job.pages) > 1 and 2 * count >= RECORDS_MAX:
-            break  # the next trip has room to read them from one view
+            break
         try:
             with engine.view(*job.ends) as view:
                 for id, wanted, unlocked_at in job.pages:
                     pages.append(page := scan_group(view, id, wanted, unlocked_at))
                     count += len(page.records)
                     size_bytes += page.data_bytes
+                    # A page with more to come but fewer records than wanted has met another limit,
+                    # or a lock. It may have cost much more work than its records show.
                     is_cut = page.next_key is not None and len(page.records) < wanted.records_max
                     if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
                         return [*results, pages]
         except KvtwistError as error:
+            # Only this job fails. Earlier results stand, and later jobs get another trip.
             return [*results, Failure(error)]
         results.append(pages)
     return results
