@@ -35,7 +35,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
@@ -64,6 +65,26 @@ NEW: Final = "waits for a new replica"
 PLANNED: Final = "a new replica will follow"
 """The map does not say yet which member gets it."""
 DISK_LOST: Final = "the disk of a replica is lost, and a new one will follow"
+
+
+class Cause(Enum):
+    """The causes that other modules tell apart, so that they need not read a sentence."""
+
+    OTHER = auto()
+    CONGESTED = auto()
+    """The log waits for the link of the leader."""
+    STALLED = auto()
+    """A replica answers, but stores no entries, for one of the `STALL_CAUSES`."""
+    UNHEARD = auto()
+    """A replica runs, but its leader does not hear it."""
+
+
+class _Trouble(NamedTuple):
+    """The fields of a `Verdict` that say why its partition is unavailable."""
+
+    text: str = ""
+    cause: Cause = Cause.OTHER
+    leader_trouble: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +137,7 @@ class ReplicaProblem:
     why: str
     entries: int = 0
     is_stopped: bool = field(default=False, compare=False)
+    cause: Cause = field(default=Cause.OTHER, compare=False)
 
     @property
     def ends_by_itself(self) -> bool:
@@ -139,6 +161,8 @@ class Verdict:
     :ivar is_stuck: whether the trouble is a leader that has a majority, but commits nothing.
     :ivar is_unknown: whether the trouble may be only that the asker cannot reach its replicas.
     :ivar is_led: whether it is unavailable although its followers hear their leader.
+    :ivar cause: the kind of *trouble*.
+    :ivar leader_trouble: if the leader is the subject of *trouble*, that clause from its name on.
     """
 
     partition: int | None
@@ -155,6 +179,8 @@ class Verdict:
     is_stuck: bool = False
     is_unknown: bool = False
     is_led: bool = False
+    cause: Cause = Cause.OTHER
+    leader_trouble: str = ""
 
     @property
     def is_available(self) -> bool:
@@ -224,7 +250,9 @@ def judge(
         else _trouble_without_leader(running, voters, unreachable, connected)
     )
     is_stuck = (
-        not trouble and bool(leader) and (statuses[leader].is_stuck or _waits_for_snapshot(voters))
+        not trouble.text
+        and bool(leader)
+        and (statuses[leader].is_stuck or _waits_for_snapshot(voters))
     )
     if is_stuck:
         trouble = _stuck_commit(leader, statuses[leader], voters)
@@ -239,15 +267,17 @@ def judge(
         partition=partition,
         members=members,
         group=source.group if source else 0,
-        trouble=trouble,
-        leader=leader or ("" if trouble else _followed(running)),
+        trouble=trouble.text,
+        leader=leader or ("" if trouble.text else _followed(running)),
         term=max((each.term for each in statuses.values()), default=0),
         commit=source.commit if source else 0,
         voters=len(voters),
         key_count=source.key_count if source else 0,
         replicas=replicas,
-        replica_problems=() if trouble else (*filter(None, problems), *missing),
+        replica_problems=() if trouble.text else (*filter(None, problems), *missing),
         is_stuck=is_stuck,
+        cause=trouble.cause,
+        leader_trouble=trouble.leader_trouble,
     )
 
 
@@ -393,22 +423,26 @@ def _as_its_leader_sees(
 # -- the reasons ------------------------------------------------------------------------------
 
 
+def _of_leader(clause: str) -> _Trouble:
+    return _Trouble(f"its leader {clause}", leader_trouble=clause)
+
+
 def _trouble_with_leader(
     leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth], disks: Mapping[str, str]
-) -> str:
+) -> _Trouble:
     absent = [each for each in voters if each.absent]
     if len(voters) - len(absent) < majority(len(voters)):
-        return f"its leader {leader} gets no answer from {_without_majority(voters, absent)}"
+        return _of_leader(f"{leader} gets no answer from {_without_majority(voters, absent)}")
     if leader in disks:
-        return f"its leader {leader} cannot write: {disks[leader]}"
+        return _of_leader(f"{leader} cannot write: {disks[leader]}")
     full = [each.member for each in voters if each.member in disks and not each.absent]
     if len(voters) - len(absent) - len(full) < majority(len(voters)):
-        return f"no majority can write: {names(full)}: {disks[full[0]]}"
+        return _Trouble(f"no majority can write: {names(full)}: {disks[full[0]]}")
     if status.is_replaying:
-        return f"its leader {leader} {REPLAYS_MISSED}"
+        return _of_leader(f"{leader} {REPLAYS_MISSED}")
     if not (status.has_confirmed or status.is_stuck or _waits_for_snapshot(voters)):
-        return f"its leader {leader} has not confirmed its term yet"
-    return ""
+        return _of_leader(f"{leader} has not confirmed its term yet")
+    return _Trouble()
 
 
 def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
@@ -417,17 +451,20 @@ def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
     return sum(not (each and each.needs_snapshot) for each in present) < majority(len(voters))
 
 
-def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> str:
+def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> _Trouble:
     if status.is_congested:
-        return f"its commit index is stuck: its leader {leader} {CONGESTED}"
+        text = f"its commit index is stuck: its leader {leader} {CONGESTED}"
+        return _Trouble(text, Cause.CONGESTED)
     causes = [f"{each.member} {each.catch_up_state}" for each in voters if each.catch_up_state]
     late = [
         each.member for each in voters if each.lag != 0 and not (each.absent or each.catch_up_state)
     ]
+    cause = Cause.OTHER
     if late or not causes:
+        cause = Cause.STALLED
         stores = "store" if len(late) > 1 else "stores"
         causes.append(f"{names(late or [leader])} {stores} no new entries ({STALL_CAUSES})")
-    return f"its commit index is stuck: {'; '.join(causes)}"
+    return _Trouble(f"its commit index is stuck: {'; '.join(causes)}", cause)
 
 
 def _trouble_without_leader(
@@ -435,19 +472,19 @@ def _trouble_without_leader(
     voters: Sequence[ReplicaHealth],
     unreachable: Mapping[str, str],
     connected: Collection[str],
-) -> str:
+) -> _Trouble:
     """Empty if the leader did not answer, but all other replicas follow it."""
     absent = [each for each in voters if each.absent]
     if len(voters) - len(absent) < majority(len(voters)):
-        return f"cannot use {_without_majority(voters, absent)}"
+        return _Trouble(f"cannot use {_without_majority(voters, absent)}")
     followed = _followed(statuses)
     if followed in connected and all(each.leader for each in statuses.values()):
-        return ""
+        return _Trouble()
     if followed in unreachable:
-        return f"its leader {followed} cannot be reached ({unreachable[followed]})"
+        return _of_leader(f"{followed} cannot be reached ({unreachable[followed]})")
     if any(each.role in (Role.CANDIDATE, Role.PRE_CANDIDATE) for each in statuses.values()):
-        return "no leader: an election is under way"
-    return "no leader: an election is due"
+        return _Trouble("no leader: an election is under way")
+    return _Trouble("no leader: an election is due")
 
 
 def _without_majority(voters: Sequence[ReplicaHealth], absent: Sequence[ReplicaHealth]) -> str:
@@ -519,7 +556,7 @@ def _progress_problem(
     """The part of `_replica_problem` that only a leader knows."""
     name, progress = health.member, health.progress
     if progress is None:  # the leader itself
-        return ReplicaProblem(name, CONGESTED) if leader.unsent else None
+        return ReplicaProblem(name, CONGESTED, cause=Cause.CONGESTED) if leader.unsent else None
     if leader.unsent and health.status is not None and not progress.needs_snapshot:
         return ReplicaProblem(name, BEHIND, health.lag) if health.lag else None
     if problem := _lag_problem(name, progress, health.lag or 0):
@@ -538,7 +575,7 @@ def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProb
     if progress.needs_snapshot:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
     if progress.is_stalled and not progress.may_await_entries:
-        return ReplicaProblem(name, STALLED)
+        return ReplicaProblem(name, STALLED, cause=Cause.STALLED)
     if progress.is_behind or progress.is_stalled:
         return ReplicaProblem(name, BEHIND, lag)
     return None
@@ -561,7 +598,7 @@ def _absence(health: ReplicaHealth, unreachable: Mapping[str, str]) -> ReplicaPr
         return ReplicaProblem(name, "has no replica of it")
     if health.status.stopped:
         return ReplicaProblem(name, f"{NEW}, because {health.status.stopped}", is_stopped=True)
-    return ReplicaProblem(name, UNHEARD)
+    return ReplicaProblem(name, UNHEARD, cause=Cause.UNHEARD)
 
 
 # -- many partitions --------------------------------------------------------------------------

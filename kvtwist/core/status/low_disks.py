@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvtwist.core.status.copies import copies
-from kvtwist.core.status.health import NEEDS_SNAPSHOT, OUTRUN, SNAPSHOT_FAILS, STALLED, Verdict
+from kvtwist.core.status.health import NEEDS_SNAPSHOT, OUTRUN, SNAPSHOT_FAILS, Cause, Verdict
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.words import names
 
@@ -34,10 +34,12 @@ def blame_low_disks(verdict: Verdict, low: Mapping[str, tuple[int, int]]) -> Ver
     if verdict.is_stuck:
         late = [each.member for each in verdict.replicas if each.lag != 0 and not each.absent]
         if causes := [f"{name} {LACKS_ENTRIES}" for name in late if name in low]:
-            return replace(verdict, trouble=f"its commit index is stuck: {'; '.join(causes)}")
+            trouble = f"its commit index is stuck: {'; '.join(causes)}"
+            return replace(verdict, trouble=trouble, cause=Cause.OTHER)
     problems = (
-        replace(each, why=LACKS_ENTRIES)
-        if each.member in low and each.why in (STALLED, NEEDS_SNAPSHOT, SNAPSHOT_FAILS, OUTRUN)
+        replace(each, why=LACKS_ENTRIES, cause=Cause.OTHER)
+        if each.member in low
+        and (each.cause is Cause.STALLED or each.why in (NEEDS_SNAPSHOT, SNAPSHOT_FAILS, OUTRUN))
         else each
         for each in verdict.replica_problems
     )

@@ -30,7 +30,7 @@ from kvtwist.core.status.copies import cannot_catch_up, copy_notes
 from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
 from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import (
-    CONGESTED,
+    Cause,
     ReplicaHealth,
     Verdict,
     by_replica_problem,
@@ -294,7 +294,7 @@ class ClusterStatus:
     def _unexplained_faults(self, verdicts: Sequence[Verdict]) -> list[LinkFault]:
         """A slow link also loses connections, and advice about firewalls would mislead."""
         problems = (each for verdict in verdicts for each in verdict.replica_problems)
-        slow = {each.member for each in problems if each.why == CONGESTED}
+        slow = {each.member for each in problems if each.cause is Cause.CONGESTED}
         slow.update(slow_links(self.by_name().values()), late_followers(verdicts))
         faults = self._links()[1]
         return [each for each in faults if not (each.member in slow or slow >= {*each.others})]
