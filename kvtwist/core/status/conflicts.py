@@ -85,7 +85,11 @@ def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
 
 
 def refused_clones(answers: Collection[Mapping[str, Any]]) -> Iterator[Summary]:
-    """A clone may refuse the members in turn. Its word does not count against more of theirs."""
+    """Report each node that members refuse as a clone.
+
+    Refusal can be mutual: a clone also refuses the real members. So a node is not reported if each
+    of its refusers is itself refused by more members than that node is.
+    """
     refused = refusers(answers)
     against = {
         each["name"]: len(refused.get((each["name"], each["address"]), ())) for each in answers

@@ -28,7 +28,7 @@ class Eviction(NamedTuple):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a member has seen evictable keys. Those of `not_evicting` do not look."""
+        """Whether a member has seen evictable keys. `not_evicting` members do not look."""
         return bool(self.size_bytes or self.evicted_keys)
 
     def lines(self) -> Iterator[str]:

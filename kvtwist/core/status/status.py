@@ -256,8 +256,8 @@ class ClusterStatus:
         return states | dict.fromkeys(sorted(self.out_of_reach), OUT_OF_REACH)
 
     def heard_by_others(self) -> set[str]:
-        """Return the members that have not answered, but that one of those that have reaches and
-        hears."""
+        """Return the members that did not answer the asker, but that an answering member reaches
+        and hears."""
         assert self.partition_map is not None
         answers = self.by_name()
         lost = unconnected(self.partition_map.members, answers)
