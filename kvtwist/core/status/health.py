@@ -77,6 +77,8 @@ class Cause(Enum):
     """A replica answers, but stores no entries, for one of the `STALL_CAUSES`."""
     UNHEARD = auto()
     """A replica runs, but its leader does not hear it."""
+    NO_VOTER = auto()
+    """The group has fewer voters than it should have."""
 
 
 class _Trouble(NamedTuple):
@@ -524,8 +526,8 @@ def _missing_replicas(
     if len(voters) >= voters_wanted:
         return []
     held = {each.member for each in voters}
-    new = [ReplicaProblem(name, NEW) for name in members if name not in held]
-    return new or [ReplicaProblem("", PLANNED)]
+    new = [ReplicaProblem(name, NEW, cause=Cause.NO_VOTER) for name in members if name not in held]
+    return new or [ReplicaProblem("", PLANNED, cause=Cause.NO_VOTER)]
 
 
 def _replica_problem(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from itertools import combinations
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -139,6 +140,31 @@ class SummaryTests(SynchronousTestCase):
             "Some partitions have only 2 replicas left. If a node other than node-2 fails now, "
             f"{LOST}.",
         )
+
+    def test_lag_does_not_lower_the_replicas_of_a_write(self) -> None:
+        """Both nodes that are left are needed, although only one of them is complete."""
+        self.assertEqual(
+            summary([(A, B, C)], down=[C], lag_entries={B: 5}).more,
+            f"Each write still has 2 replicas. If one more node fails, {LOST}.",
+        )
+
+    def test_a_congested_leader_has_each_write_on_a_majority(self) -> None:
+        late = followed(match=8, has_caught_up=False, ping_ms=900)
+        statuses = {A: leading(0, late, late, commit=8), B: following(1, 1), C: following(2, 1)}
+        seen = judge(5, (A, B, C), statuses, {}, {})
+        more = summarize([seen], dict.fromkeys((A, B, C), UP), 3).more
+        self.assertIn("Each write still has 2 replicas.", more)
+
+    def test_a_lost_disk_can_leave_one_replica(self) -> None:
+        """node-3 has acknowledged the last writes, and its disk is gone. node-2 may lack them."""
+        for match, copies in ((8, "1 replica."), (10, "2 replicas.")):
+            leader = leading(0, followed(match=match, has_caught_up=False), UNHEARD)
+            second, third = leader.others
+            for others in ((second, replace(third, member="")), (second,)):
+                statuses = {A: replace(leader, others=others), B: following(1, 1)}
+                seen = judge(5, (A, B), statuses, {}, {}, voters_wanted=3)
+                more = summarize([seen], {A: UP, B: UP, C: "down"}, 3).more
+                self.assertIn(f"Each write still has {copies}", more)
 
     def test_which_nodes_may_still_fail(self) -> None:
         """For each placement and each loss, exactly the named nodes may fail: without any other
