@@ -201,10 +201,12 @@ def _member_lines(
         )
         for member in partition_map.members
     ]
-    lost = {name for _, name in unconnected(partition_map.members, answers)}
+    lost = unconnected(partition_map.members, answers)
     for at, member in enumerate(partition_map.members):
-        if member.name in answers and member.name in lost:
-            rows[at] = (*rows[at][:-1], f"{rows[at][-1]}; others cannot reach it at this address")
+        senders = [sender for sender, receiver in lost if receiver == member.name]
+        if member.name in answers and senders:
+            who = "others" if len(senders) > 1 else senders[0]
+            rows[at] = (*rows[at][:-1], f"{rows[at][-1]}; {who} cannot reach it at this address")
     head = ("MEMBER", "ADDRESS", "LIVENESS", "OWNS", "LEADS", "REPLICAS", "LAG", "KEYS", "DISK")
     return _fitted((*head, "UP", "ANSWERS"), rows, columns_max)
 

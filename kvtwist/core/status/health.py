@@ -58,8 +58,7 @@ CONGESTED: Final = "sends its log to the other replicas too slowly (the network 
 OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
-STALL_CAUSES: Final = "a disk hangs, or an older release cannot read the entries"
-STALLED: Final = f"answers, but stores no new entries ({STALL_CAUSES})"
+STALL_CAUSES: Final = "a disk hangs, packets are lost, or an older release cannot read the entries"
 NO_LINK: Final = "has a broken link to another replica"
 NEW: Final = "waits for a new replica"
 PLANNED: Final = "a new replica will follow"
@@ -133,6 +132,7 @@ class ReplicaProblem:
     :ivar member: empty if the problem is `PLANNED` or `DISK_LOST`.
     :ivar entries: the number of missing entries, if it is behind.
     :ivar is_stopped: whether it has stopped by an error, so that a new one replaces it.
+    :ivar witness: for `Cause.UNHEARD`, the leader, unless other members confirm its view.
     """
 
     member: str
@@ -140,6 +140,7 @@ class ReplicaProblem:
     entries: int = 0
     is_stopped: bool = field(default=False, compare=False)
     cause: Cause = field(default=Cause.OTHER, compare=False)
+    witness: str = field(default="", compare=False)
 
     @property
     def ends_by_itself(self) -> bool:
@@ -259,9 +260,9 @@ def judge(
     if is_stuck:
         trouble = _stuck_commit(leader, statuses[leader], voters)
     holders = {each.member for each in voters}
-    unlinked = {each.member for each in faults if holders.intersection(each.others)}
+    unlinked = {each.member: each for each in faults if holders.intersection(each.others)}
     problems = (
-        _replica_problem(each, statuses.get(leader), unreachable, disks, unlinked)
+        _replica_problem(each, leader, statuses.get(leader), unreachable, disks, unlinked)
         for each in voters
     )
     missing = _missing_replicas(members, voters, voters_wanted or len(members))
@@ -465,7 +466,8 @@ def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHe
     if late or not causes:
         cause = Cause.STALLED
         stores = "store" if len(late) > 1 else "stores"
-        causes.append(f"{names(late or [leader])} {stores} no new entries ({STALL_CAUSES})")
+        entries = "new entries" if late in ([], [leader]) else f"new entries from {leader}"
+        causes.append(f"{names(late or [leader])} {stores} no {entries} ({STALL_CAUSES})")
     return _Trouble(f"its commit index is stuck: {'; '.join(causes)}", cause)
 
 
@@ -532,28 +534,35 @@ def _missing_replicas(
 
 def _replica_problem(
     health: ReplicaHealth,
+    leader_name: str,
     leader: ReplicaStatus | None,
     unreachable: Mapping[str, str],
     disks: Mapping[str, str],
-    unlinked: Collection[str],
+    unlinked: Mapping[str, LinkFault],
 ) -> ReplicaProblem | None:
-    """Why a voter could not replace its leader now."""
+    """Why a voter could not replace its leader now.
+
+    What only one other member reports may be that member's fault, so the reason names both.
+    """
     name = health.member
+    fault = unlinked.get(name)
     if not name:
         return ReplicaProblem("", DISK_LOST)
     if health.absent:
-        return _absence(health, unreachable)
+        is_confirmed = fault is not None and not fault.is_one_link
+        return _absence(health, unreachable, "" if is_confirmed else leader_name)
     if name in disks:
         return ReplicaProblem(name, f"cannot write: {disks[name]}")
-    if name in unlinked:
-        return ReplicaProblem(name, NO_LINK)
+    if fault is not None:
+        why = f"has a broken link to {fault.others[0]}" if fault.is_one_link else NO_LINK
+        return ReplicaProblem(name, why)
     if health.catch_up_state == REPLAYS_MISSED:
         return ReplicaProblem(name, REPLAYS_MISSED)
-    return None if leader is None else _progress_problem(health, leader, unreachable)
+    return None if leader is None else _progress_problem(health, leader_name, leader, unreachable)
 
 
 def _progress_problem(
-    health: ReplicaHealth, leader: ReplicaStatus, unreachable: Mapping[str, str]
+    health: ReplicaHealth, leader_name: str, leader: ReplicaStatus, unreachable: Mapping[str, str]
 ) -> ReplicaProblem | None:
     """The part of `_replica_problem` that only a leader knows."""
     name, progress = health.member, health.progress
@@ -561,7 +570,7 @@ def _progress_problem(
         return ReplicaProblem(name, CONGESTED, cause=Cause.CONGESTED) if leader.unsent else None
     if leader.unsent and health.status is not None and not progress.needs_snapshot:
         return ReplicaProblem(name, BEHIND, health.lag) if health.lag else None
-    if problem := _lag_problem(name, progress, health.lag or 0):
+    if problem := _lag_problem(name, leader_name, progress, health.lag or 0):
         return problem
     if health.status is None:  # its leader hears it, but knows nothing of its disk and links
         return _absence(health, unreachable)
@@ -569,7 +578,9 @@ def _progress_problem(
     return None if progress.has_caught_up and agrees else ReplicaProblem(name, UNCONFIRMED)
 
 
-def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProblem | None:
+def _lag_problem(
+    name: str, leader: str, progress: FollowerProgress, lag: int
+) -> ReplicaProblem | None:
     if progress.outdated_snapshots >= OUTDATED_SNAPSHOTS_MAX:
         return ReplicaProblem(name, OUTRUN)
     if progress.is_snapshot_failing:
@@ -577,7 +588,8 @@ def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProb
     if progress.needs_snapshot:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
     if progress.is_stalled and not progress.may_await_entries:
-        return ReplicaProblem(name, STALLED, cause=Cause.STALLED)
+        why = f"answers, but stores no new entries from {leader} ({STALL_CAUSES})"
+        return ReplicaProblem(name, why, cause=Cause.STALLED)
     if progress.is_behind or progress.is_stalled:
         return ReplicaProblem(name, BEHIND, lag)
     return None
@@ -592,7 +604,9 @@ def _follows(status: ReplicaStatus, leader: ReplicaStatus) -> bool:
     )
 
 
-def _absence(health: ReplicaHealth, unreachable: Mapping[str, str]) -> ReplicaProblem:
+def _absence(
+    health: ReplicaHealth, unreachable: Mapping[str, str], witness: str = ""
+) -> ReplicaProblem:
     name = health.member
     if name in unreachable:
         return ReplicaProblem(name, f"cannot be reached ({unreachable[name]})")
@@ -600,7 +614,8 @@ def _absence(health: ReplicaHealth, unreachable: Mapping[str, str]) -> ReplicaPr
         return ReplicaProblem(name, "has no replica of it")
     if health.status.stopped:
         return ReplicaProblem(name, f"{NEW}, because {health.status.stopped}", is_stopped=True)
-    return ReplicaProblem(name, UNHEARD, cause=Cause.UNHEARD)
+    why = f"{UNHEARD} {witness}" if witness else UNHEARD
+    return ReplicaProblem(name, why, cause=Cause.UNHEARD, witness=witness)
 
 
 # -- many partitions --------------------------------------------------------------------------
@@ -615,14 +630,15 @@ def by_trouble(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
     return found
 
 
-def late_followers(verdicts: Iterable[Verdict]) -> dict[str, int]:
-    """The milliseconds of a ping to each congested follower whose leader is not the cause."""
-    found: dict[str, int] = {}
+def late_followers(verdicts: Iterable[Verdict]) -> dict[str, dict[str, int]]:
+    """The milliseconds of a ping to each congested follower, by follower and then by leader. A
+    leader whose followers are all congested is left out: it is probably the cause."""
+    found: dict[str, dict[str, int]] = {}
     for verdict in verdicts:
         if not any(each.status and each.status.is_congested for each in verdict.replicas):
             for each in verdict.replicas:
                 if each.progress is not None and each.progress.is_congested:
-                    found[each.member] = each.progress.ping_ms
+                    found.setdefault(each.member, {})[verdict.leader] = each.progress.ping_ms
     return found
 
 

@@ -32,6 +32,11 @@ class LinkFault(NamedTuple):
     fact: str
     advice: str
 
+    @property
+    def is_one_link(self) -> bool:
+        """Whether only two members are involved. Then the cause may be at either of them."""
+        return len(self.others) == 1
+
 
 def broken_links(
     members: Iterable[Member], answers: Mapping[str, Mapping[str, Any]], has_heartbeats: bool
@@ -64,7 +69,7 @@ def link_faults(
         senders = {sender for sender, receiver in left if receiver == name}
         is_heard = any((name, each) not in broken for each in senders)
         if is_heard and senders >= {*answers} - {name}:
-            faults.append(_fault(name, addresses[name], senders, set()))
+            faults.append(_fault(name, addresses[name], senders, set(), len(running)))
             left -= {(sender, name) for sender in senders}
     while left:
         ends = Counter(name for link in left for name in link)
@@ -72,14 +77,15 @@ def link_faults(
         name = max(sorted(ends), key=lambda each: (ends[each], receivers[each]))
         senders = {sender for sender, receiver in left if receiver == name}
         deaf = {receiver for sender, receiver in left if sender == name}
-        faults.append(_fault(name, addresses[name], senders, deaf))
+        faults.append(_fault(name, addresses[name], senders, deaf, len(running)))
         left = {link for link in left if name not in link}
     return faults
 
 
-def _fault(name: str, address: str, senders: set[str], deaf: set[str]) -> LinkFault:
+def _fault(name: str, address: str, senders: set[str], deaf: set[str], running: int) -> LinkFault:
     """:param senders: they do not reach the member.
     :param deaf: the member does not reach them.
+    :param running: the number of members that run.
     """
     others = tuple(sorted(senders | deaf))
     if not deaf:
@@ -91,6 +97,10 @@ def _fault(name: str, address: str, senders: set[str], deaf: set[str]) -> LinkFa
     else:
         fact = f"{name} has no contact with {names(others)}"
         advice = "check the network between them"
+    if len(others) == 1 and not (senders and deaf):
+        advice = f"check the link between {names([name, *others])}, and the firewalls at both ends"
+        if running == 2:  # no third member can confirm that an address is wrong
+            advice += ", and --advertise of both"
     return LinkFault(name, others, fact, advice)
 
 

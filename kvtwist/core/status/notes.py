@@ -76,24 +76,35 @@ def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str
 
 def distance_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     """:param answers: the status of each member."""
-    leaders: dict[str, list[str]] = {}
-    for leader, answer in answers.items():
-        for name in answer.get("distant") or ():
-            leaders.setdefault(name, []).append(leader)
-    for name, others in sorted(leaders.items()):
+    for name, leaders in _witnesses(answers, "distant"):
+        link = "" if len(leaders) > 1 else "check the link between them, and "
         yield (
-            f"{name} is too far from a majority to get leaderships from {names(others)}: see the "
-            "metric kvtwist_round_trip_seconds"
+            f"{name} is too far from a majority to get leaderships from {names(leaders)}: {link}"
+            "see the metric kvtwist_round_trip_seconds"
         )
 
 
 def flapping_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     """:param answers: the status of each member."""
-    for name in sorted({name for each in answers.values() for name in each.get("flapping") or ()}):
-        yield (
-            f"{name} gets no leaderships, because it falls silent again and again: it restarts or "
-            "pauses, or the network loses or delays its packets"
-        )
+    for name, leaders in _witnesses(answers, "flapping"):
+        fact = f"{name} gets no leaderships, because it falls silent again and again"
+        if len(leaders) > 1:
+            yield f"{fact}: it restarts or pauses, or the network loses or delays its packets"
+        else:
+            yield (
+                f"{fact}, as {leaders[0]} sees it: one of them restarts or pauses, or the link "
+                "between them loses or delays packets"
+            )
+
+
+def _witnesses(answers: Mapping[str, Mapping[str, Any]], field: str) -> list[tuple[str, list[str]]]:
+    """Return each member that answers list in *field*, with the members that list it. A single
+    witness may have the bad link itself."""
+    found: dict[str, list[str]] = {}
+    for witness, answer in answers.items():
+        for name in answer.get(field) or ():
+            found.setdefault(name, []).append(witness)
+    return sorted(found.items())
 
 
 def salvage_notes(

@@ -74,13 +74,23 @@ def slow_link_notes(slow: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
         )
 
 
-def late_follower_notes(late: Mapping[str, int], explained: Container[str]) -> Iterator[str]:
-    """:param late: the milliseconds of a ping from its leader, by member."""
-    for name, ping_ms in sorted(late.items()):
-        if name not in explained:
+def late_follower_notes(
+    late: Mapping[str, Mapping[str, int]], explained: Container[str]
+) -> Iterator[str]:
+    """Name a follower whose pings are late for several leaders. For one leader, name the link.
+
+    :param late: the milliseconds of a ping, by follower and then by leader.
+    """
+    for name, by_leader in sorted(late.items()):
+        if name in explained:
+            continue
+        pings = f"pings to {name} take {duration(min(by_leader.values()) / 1000)}"
+        if len(by_leader) > 1:
+            yield f"{pings}: its link is long or congested, or it lacks CPU time"
+        else:
             yield (
-                f"pings to {name} take {duration(ping_ms / 1000)}: its link is long or congested, "
-                "or it lacks CPU time"
+                f"{names(by_leader)}'s {pings}: the link between them is long or congested, or one "
+                "of them lacks CPU time"
             )
 
 

@@ -86,6 +86,12 @@ class LinkTests(EvidenceCase):
         self.assertEqual((said["available"], said["complete"]), (PARTITIONS, 0))
         text = f"{USABLE} node-2 cannot reach node-3 at 10.0.0.3:8001."
         self.assertEqual(said["summary"]["text"], text)
+        self.assertIn("check the link between node-2 and node-3", said["summary"]["more"])
+        self.assertNotIn("advertise", str([said["summary"], said["notes"]]))
+        unheard = {f"does not answer its leader node-{number}" for number in (2, 3)}
+        no_link = "has a broken link to node-2"
+        self.assertEqual({each["why"] for each in said["short"]} - unheard, {no_link})
+        self.assertIn("; node-2 cannot reach it at this address", "".join(self.status(PEERS)))
         self.cluster.network.walls = frozenset()
         self.cluster.run(10.0)
         self.assertEqual(self.said(status, PEERS, False)["summary"]["text"], "Everything works.")

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.status.health import (
-    STALLED,
+    STALL_CAUSES,
     UNCONFIRMED,
     ReplicaProblem,
     Verdict,
@@ -27,6 +27,7 @@ A, B, C = "node-1", "node-2", "node-3"
 THREE = (A, B, C)
 REFUSED = "connection refused"
 STOPPED = "the replica has stopped: a bug"
+STALLED = f"answers, but stores no new entries from {A} ({STALL_CAUSES})"
 HEARD = FollowerProgress(10, True, SendMode.REPLICATE, True)
 
 
@@ -401,7 +402,7 @@ class ReplicaProblemTests(SynchronousTestCase):
         gone = ReplicaProblem(C, "cannot be reached (connection refused)")
         self.assertEqual(self.replica_problems(lost, silent=True), (gone,))
         self.assertEqual(
-            self.replica_problems(lost), (ReplicaProblem(C, "does not answer its leader"),)
+            self.replica_problems(lost), (ReplicaProblem(C, f"does not answer its leader {A}"),)
         )
 
     def test_full_disk(self) -> None:

@@ -9,7 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.members import join
-from kvtwist.core.status.notes import notes
+from kvtwist.core.status.notes import flapping_notes, notes
+from kvtwist.core.status.slow_members import late_follower_notes
 from tests.core.cluster.test_groups import topology
 from tests.core.controller.planned_cluster import PlannedCluster, new_member
 
@@ -50,3 +51,20 @@ class NotesTests(SynchronousTestCase):
             for number, expected in ((2, [text]), (3, []), (4, [])):
                 cluster.topology = join(cluster.topology, new_member(number), cluster.seen)
                 self.assertEqual(notes_of(cluster.settle()), expected, (replicas, number))
+
+
+class WitnessTests(SynchronousTestCase):
+    """One witness may have the bad link itself. Several agree on a node."""
+
+    def test_flapping(self) -> None:
+        answer = {"flapping": ["c"]}
+        (note,) = flapping_notes({"a": answer, "b": {}})
+        self.assertRegex(note, "^c .* as a sees it: .* the link between them")
+        (note,) = flapping_notes({"a": answer, "b": answer})
+        self.assertRegex(note, "^c .* again and again: it restarts")
+
+    def test_late_pings(self) -> None:
+        (note,) = late_follower_notes({"c": {"a": 700}}, ())
+        self.assertRegex(note, "^a's pings to c take 0.7 s: the link between them")
+        (note,) = late_follower_notes({"c": {"a": 700, "b": 900}}, ())
+        self.assertRegex(note, "^pings to c take 0.7 s: its link")

@@ -150,7 +150,11 @@ class SummaryTests(SynchronousTestCase):
 
     def test_a_congested_leader_has_each_write_on_a_majority(self) -> None:
         late = followed(match=8, has_caught_up=False, ping_ms=900)
-        statuses = {A: leading(0, late, late, commit=8), B: following(1, 1), C: following(2, 1)}
+        statuses = {
+            A: leading(0, late, late, commit=8, stalled_ms=0),
+            B: following(1, 1),
+            C: following(2, 1),
+        }
         seen = judge(5, (A, B, C), statuses, {}, {})
         more = summarize([seen], dict.fromkeys((A, B, C), UP), 3).more
         self.assertIn("Each write still has 2 replicas.", more)
