@@ -151,7 +151,7 @@ class SummaryTests(SynchronousTestCase):
     def test_a_congested_leader_has_each_write_on_a_majority(self) -> None:
         late = followed(match=8, has_caught_up=False, ping_ms=900)
         statuses = {
-            A: leading(0, late, late, commit=8, stalled_ms=0),
+            A: leading(0, late, replace(late, match=6), commit=8, stalled_ms=0),
             B: following(1, 1),
             C: following(2, 1),
         }
