@@ -15,6 +15,33 @@ NOISE_PART = 0.05
 
 _BLAME = re.compile(r"slow disk|starved|slow link|the (link|disk|syncs) of node|a read of node")
 
+_LATE_PINGS = r"(?<!'s )pings to NODE take"
+_POINTERS = (
+    "--advertise of NODE",
+    "firewall rules of NODE",
+    r"and node-\d+ cannot reach NODE",
+    r"NODE (cannot reach|has no contact with) node-\d+(,| and)",
+    "NODE has a broken link to another replica",
+    r"NODE does not answer its leader(?! node)",
+    "replicas on NODE may be out of date(?!, because node)",
+    r"NODE answers, but stores no new entries(?! from node)",
+    "NODE gets no leaderships, because it falls silent again and again(?!, as node)",
+    _LATE_PINGS,
+)
+"""The phrases that point at one node. Status uses them only if two other members agree, which takes
+two bad links. One sick node gives each healthy node only one."""
+_LEADER_POINTERS = (
+    "NODE has a slow link",
+    "the link of NODE",
+    "NODE sends its log to the other replicas too slowly",
+    r"NODE is too far from a majority to get leaderships from node-\d+(,| and)",
+)
+"""These take two slow links too, but load or distance can make them true without a sick node."""
+_SICK_FOLLOWERS = ("followers-pause-in-turn", "followers-are-cut-off-in-turn")
+"""In these `HEALTHY` rows, only the leader is healthy. The result calls it the sick node."""
+_LOADED = ("equal-overload", "bulk-load", "huge-values", "backup")
+"""In these `HEALTHY` rows, the load can really delay the pings of two leaders to one follower."""
+
 
 def late_failures(plan, result):
     grace_seconds = GRACE_SECONDS.get(ROWS[plan.row].kind, 0)
@@ -44,7 +71,21 @@ def failed_checks(plan, result, released=None):
         first_seconds = RETURN_SECONDS if row.kind == EQUAL else 0
         texts = (text for seconds, _, text in result.statuses if seconds >= first_seconds)
         checks["nobody is blamed"] = not any(map(_BLAME.search, texts))
+    if row.kind in (LINK, HEALTHY):
+        checks["status points at no healthy node"] = not _points_at_healthy_node(plan, result)
     return [name for name, holds in checks.items() if not holds]
+
+
+def _points_at_healthy_node(plan, result):
+    phrases, healthy = _POINTERS, r"node-\d+"
+    if ROWS[plan.row].kind == LINK:
+        phrases, healthy = phrases + _LEADER_POINTERS, rf"(?!{result.sick}\b)node-\d+"
+    elif plan.row in _SICK_FOLLOWERS:
+        healthy = result.sick
+    elif plan.row in _LOADED:
+        phrases = [each for each in phrases if each != _LATE_PINGS]
+    pointer = re.compile("|".join(phrases).replace("NODE", healthy))
+    return any(pointer.search(text) for _, _, text in result.statuses)
 
 
 def _names_cause(plan, result):

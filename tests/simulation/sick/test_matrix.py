@@ -88,6 +88,43 @@ class CheckTests(SynchronousTestCase):
             statuses = [(seconds, "warn", "node-1 has a slow link")]
             self.assertEqual(self.failed(row, statuses=statuses), ["nobody is blamed"])
 
+    def points(self, row, text):
+        failed = self.failed(row, statuses=[(1.0, "warn", text)])
+        return "status points at no healthy node" in failed
+
+    def test_status_points_only_at_the_sick_node(self):
+        for text in (
+            "check --advertise of NODE, and any firewall in front of it",
+            "check the routes and the outgoing firewall rules of NODE",
+            "NODE has no contact with node-3 and node-4",
+            "NODE has a broken link to another replica",
+            "NODE does not answer its leader | leaders prefer node:node-3",
+            "some replicas on NODE may be out of date.",
+            "NODE answers, but stores no new entries (a disk hangs)",
+            "NODE gets no leaderships, because it falls silent again and again: it restarts",
+            "pings to NODE take 0.7 s",
+        ):
+            sick, other = text.replace("NODE", "node-1"), text.replace("NODE", "node-2")
+            for row, expected in (
+                ("lossy-link", (False, True)),
+                ("none", (True, True)),
+                ("followers-pause-in-turn", (True, False)),
+            ):
+                self.assertEqual((self.points(row, sick), self.points(row, other)), expected, text)
+        self.assertTrue(self.points("lossy-link", "node-2 has a slow link"))
+
+    def test_status_may_name_a_link(self):
+        for text in (
+            "node-1 cannot reach node-2 at 10.0.0.2:8001: check the link between node-1 and node-2",
+            "node-2 has no contact with node-1: check the network between them",
+            "node-2 has a broken link to node-1",
+            "node-2 does not answer its leader node-1",
+            "some replicas on node-2 may be out of date, because node-1 does not hear them",
+            "node-2 gets no leaderships, because it falls silent again and again, as node-1 sees",
+            "node-1's pings to node-2 take 0.7 s",
+        ):
+            self.assertFalse(self.points("lossy-link", text) or self.points("none", text), text)
+
     def test_bad_arguments(self):
         for argument in ("sneezes", "dead/boss", "--severity=2", "--seconds=-1", "--jobs=0"):
             with redirect_stderr(StringIO()):
