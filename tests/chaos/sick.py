@@ -295,7 +295,6 @@ def programs(options):
 
 
 def run_once(options):
-    """Return what is wrong, and the numbers of failed calls and of lost locks."""
     with ExitStack() as stack:
         network = stack.enter_context(closing(Network(4)))
         if options.congestion_control:
@@ -309,7 +308,23 @@ def run_once(options):
         for log in cluster.directory.glob("node-*.out") if options.evidence else ():
             shutil.copy(log, options.evidence)
     print(*wrong, "FAILED" if wrong else "passed", sep="\n", flush=True)
-    return wrong, sum(bool(error) for _, error in trial.calls), len(trial.lost_locks)
+    return int(bool(wrong))
+
+
+def repeat(runs):
+    """Give each run a process, because the clients' thread stays in its network namespace."""
+    command, rows = (sys.executable, "-m", "tests.chaos.sick", *sys.argv[1:], "--runs=1"), []
+    for _ in range(runs):
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as run:
+            try:
+                output = run.communicate()[0]
+            finally:
+                run.terminate()
+        print(output, flush=True)
+        counts = re.findall(r"^(?:failed calls|lost locks): \d+ of \d+", output, re.M)
+        rows.append(", ".join(["FAILED" if run.returncode else "passed", *counts]))
+    print(*rows, sep="\n")
+    return int(any(each.startswith("FAILED") for each in rows))
 
 
 def main():
@@ -338,12 +353,7 @@ def main():
         options.evidence.mkdir(parents=True, exist_ok=True)
     logging.getLogger("kvtwist").setLevel(logging.CRITICAL)  # lost connections are expected
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    results = [run_once(options) for _ in range(options.runs)]
-    if options.runs > 1:
-        for number, (wrong, calls, locks) in enumerate(results, 1):
-            verdict = "FAILED" if wrong else "passed"
-            print(f"run {number}: {calls} failed calls, {locks} lost locks, {verdict}")
-    return int(any(wrong for wrong, _, _ in results))
+    return run_once(options) if options.runs == 1 else repeat(options.runs)
 
 
 if __name__ == "__main__":
