@@ -21,7 +21,7 @@ from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.web.server import Reply, WebRequest, as_json, reply_later
 
 SHOWN_BYTES_MAX: Final = 1024
-"""Of each value."""
+"""The dashboard gets at most so many bytes of each value."""
 
 
 def new_secret() -> str:

@@ -61,7 +61,7 @@ class Issued:
                 self.revoked.add(serial)
 
     def serials_of(self, names: Sequence[str]) -> list[str]:
-        """Those of all certificates with these names. A name can also be a serial number."""
+        """Return the serial numbers of all certificates with these names or serial numbers."""
         known = {*self.holders, *(each.name for each in self.holders.values())}
         if unknown := [name for name in names if name not in known]:
             raise ConfigurationError(f"{self._path} has no certificate of {unknown[0]}")

@@ -27,7 +27,7 @@ _SEPARATOR: Final = re.compile(rb"[:/]")
 
 @dataclass(slots=True)
 class Usage:
-    """Of the keys with a name: one key, or all that begin with it if it ends with a separator."""
+    """The usage of one key, or of all keys under a name that ends with a separator."""
 
     name: bytes = b""
     keys: int = 0

@@ -15,7 +15,7 @@ from kvtwist.wire.codecs.load_codec import KEY_BYTES_MAX, Caller, Sample
 _RATES: Final = ("REQUESTS/S", "BYTES IN/S", "BYTES OUT/S")
 _CLEAR: Final = "\x1b[H\x1b[J"
 _FRAME_LINES: Final = 8
-"""Of a screen: the summary, the heads of three tables and a gap before each, and the cursor."""
+"""The lines for the summary, the heads of three tables with a gap before each, and the cursor."""
 
 
 class View(NamedTuple):

@@ -27,7 +27,7 @@ READ_BYTES_MAX: Final = 8 << 20
 _LAYOUTS: Final = [
     Layout(each, Settings().meta_prefix) for each in (b"", HTTP.tagged_prefix.encode())
 ]
-"""Those that the HTTP proxy of ``kvcli local`` can have."""
+"""The key layouts that the HTTP proxy of ``kvcli local`` can have."""
 
 
 async def page_of_keys(client: Client, prefix: bytes, start: bytes) -> dict[str, Any]:

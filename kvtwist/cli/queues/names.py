@@ -105,8 +105,10 @@ def own_name(name: bytes, prefix: bytes) -> bytes:
 
 
 async def _client_prefixes(client: Client | PartialScans, beginning: bytes) -> list[bytes]:
-    """Of the queues whose keys have this *beginning*. It reads one key of each, because clients of
-    0.3.0 write no index."""
+    """Return the client prefixes of the queues whose keys have this *beginning*.
+
+    It reads one key of each queue, because clients of 0.3.0 write no index.
+    """
     found = set[bytes]()
     for hidden in (INDEX_PREFIX, b""):
         start: bytes | None = hidden + beginning

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from kvtwist.recipes.queues.model.layout import Layout
 
 NAME_LETTERS_MAX: Final = 100
-"""Of names and ids in a table. They are typed again, so only absurd ones are cut."""
+"""The longest name or id in a table. Users type these again, so only absurd ones are cut."""
 TEXT_LETTERS_MAX: Final = 40
 ARGUMENT_LETTERS_MAX: Final = 24
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -14,9 +14,9 @@ from kvtwist.wire.connection.connection import Arguments, Connection
 
 WINDOW_SECONDS: Final = 60.0
 DELETES_MAX: Final = 60
-"""Of one caller in a window. So a busy program hides nobody else's."""
+"""The most deletes of one caller in a window. So a busy program hides nobody else's."""
 REPEATS_MAX: Final = 3
-"""Of one prefix in a window. So a caller's routine does not hide its mistake."""
+"""The most deletes of one prefix in a window. So a caller's routine does not hide its mistake."""
 CALLERS_MAX: Final = 10
 """In a window. All further ones share one allowance."""
 

@@ -34,7 +34,7 @@ from kvtwist.wire.connection.connection import (
 SAMPLES_MAX: Final = 8
 """At the same time. Each one makes requests slower."""
 CAPACITY: Final = 1024
-"""Of each `HeavyHitters`."""
+"""The number of entries in each `HeavyHitters`."""
 
 _ANY_BOX: Final = BoxLimits(1 << 40, 1 << 30)
 

@@ -1,6 +1,8 @@
 """What must hold in each kind of cell."""
 
 import re
+from itertools import pairwise
+from math import inf
 
 from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, LINK, RETURN, ROWS, SICK
 
@@ -10,6 +12,7 @@ MOVES_MAX = {HEALTHY: 0, EQUAL: 2}
 """Of each group."""
 RETURN_SECONDS = 30.0
 """With equal disks or links, status may name the first leader until the leadership returns."""
+BURST_SECONDS = 30.0
 NOISE_PART = 0.05
 """Of all calls. Two releases make different runs of one seed, so their failures differ a little."""
 
@@ -54,7 +57,6 @@ def failed_checks(plan, result, released=None):
     :param released: for a row that is `COMPARED`, the result of the last release.
     """
     row, checks = ROWS[plan.row], {}
-    most = max(map(len, result.moves.values()), default=0)
     if row.kind in (SICK, LINK):
         first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
         checks["calls succeed"] = not late_failures(plan, result)
@@ -65,8 +67,10 @@ def failed_checks(plan, result, released=None):
         checks["no more calls fail than before"] = late_failures(plan, result) <= allowed
     elif row.kind == RETURN:
         is_blamed = bool(_BLAME.search(result.statuses[-1][2]))
-        checks["leaders move as planned"] = most == row.moves and is_blamed != row.returns
+        checks["leaders move as planned"] = _handovers(result) == row.handovers
+        checks["the blame ends with the return"] = is_blamed == bool(row.handovers % 2)
     else:
+        most = max(map(len, result.moves.values()), default=0)
         checks["leaders stay"] = most <= MOVES_MAX[row.kind]
         first_seconds = RETURN_SECONDS if row.kind == EQUAL else 0
         texts = (text for seconds, _, text in result.statuses if seconds >= first_seconds)
@@ -74,6 +78,12 @@ def failed_checks(plan, result, released=None):
     if row.kind in (LINK, HEALTHY):
         checks["status points at no healthy node"] = not _points_at_healthy_node(plan, result)
     return [name for name, holds in checks.items() if not holds]
+
+
+def _handovers(result):
+    """Count the bursts of moves. After an election, the healthy nodes may pass a group on."""
+    times = sorted(each for of_group in result.moves.values() for each in of_group)
+    return sum(later - earlier > BURST_SECONDS for earlier, later in pairwise([-inf, *times]))
 
 
 def _points_at_healthy_node(plan, result):

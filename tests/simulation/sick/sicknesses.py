@@ -34,8 +34,7 @@ class Row(NamedTuple):
     """:ivar cause: a pattern that status must show. ``NODE`` stands for the sick node.
     :ivar severe: from this severity on, the sickness would fail calls, so `cause` applies.
     :ivar has_cores: whether the work of the nodes takes time.
-    :ivar moves: for a `RETURN`, how often the leader of a group changes at most.
-    :ivar returns: for a `RETURN`, whether the sick node leads again in the end.
+    :ivar handovers: for a `RETURN`, how often the leadership leaves the sick node or returns.
     """
 
     steps: Callable
@@ -47,8 +46,7 @@ class Row(NamedTuple):
     value_bytes: int = 5000
     has_cores: bool = False
     capacity_bytes: int = 0
-    moves: int = 0
-    returns: bool = False
+    handovers: int = 0
 
 
 ROWS: dict[str, Row] = {}
@@ -361,15 +359,15 @@ def _crowd(cell, number, bytes_per_second):
 _RETURN = {"calls_per_second": 5, "value_bytes": 100}
 
 
-@row(RETURN, moves=2, returns=True, seconds=400, **_RETURN)
+@row(RETURN, handovers=2, seconds=400, **_RETURN)
 def crowded_once(cell):
-    """12 Mbit/s are near the mildest."""
+    """The mildest link has 12 Mbit/s."""
     _prefer(cell, cell.sick)
     yield
     yield from _crowd(cell, cell.sick, cell.between(1_500_000, 200_000))
 
 
-@row(RETURN, moves=1, seconds=400, **_RETURN)
+@row(RETURN, handovers=1, seconds=400, **_RETURN)
 def crowded_beside_readers(cell):
     """Nothing much is written, but the reads alone would be too much for the link."""
     _prefer(cell, cell.sick)
@@ -382,14 +380,14 @@ def crowded_beside_readers(cell):
         yield 0.25
 
 
-@row(RETURN, moves=3, seconds=800, **_RETURN)
+@row(RETURN, handovers=3, seconds=800, **_RETURN)
 def crowded_again(cell):
     """The second crowd comes after its return, and as much quiet follows."""
     _prefer(cell, cell.sick)
     yield
     for _ in range(2):
         yield from _crowd(cell, cell.sick, cell.between(400_000, 100_000))
-        yield 380
+        yield 400
 
 
 # -- two sick nodes -------------------------------------------------------------------------------
