@@ -184,7 +184,7 @@ class CommandTests(SynchronousTestCase):
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
                     "fixed_ms", "is_ready", "sealed", "lagging", "spread_bytes", "cpu_share",
                     "wants_shares", "is_starved", "record_us", "matches", "stalled", "replaying",
-                    "link_state", "link_ms", "link_rate", "link_load", "is_steady",
+                    "link_state", "link_ms", "link_rate", "link_load", "lost_member",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],

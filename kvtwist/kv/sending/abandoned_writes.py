@@ -241,8 +241,8 @@ class AbandonedWrites:
             # The partition's mark is above *seq*, so it refuses the earlier seqs too.
             self._forget_below(group, seq + 1)
         elif not abort.end_seconds <= self._seconds() < group.deadline:
-            # Give up until another write asks for the aborts. The exception is an abort that has
-            # timed out after a later write has extended the deadline: the last line repeats it.
+            # Give up until another write asks for the aborts. An abort that has only timed out,
+            # while a later write has more time, skips this branch, and is started again below.
             group.deadline = 0.0
             keys = [key for write in group.writes.values() for key in write.keys]
             _end_waits([self._by_key[key] for key in keys], error)

@@ -60,7 +60,8 @@ class AdaptiveLimit:
         if not has_waiting and self.places >= 1:
             return
         prompt_seconds = min(PROMPT_SECONDS_MAX, TIMEOUT_PART * timeout)
-        # Unless answers are prompt, the limit moves by quarters: larger steps would make it swing,
+        # A prompt answer adds a place, as does any answer `CALM_SECONDS` after the last refusal.
+        # Otherwise the limit moves by quarters of a place: larger steps would make it swing,
         # and smaller steps would adapt slowly. It shrinks from twice the prompt time: a lower
         # threshold costs throughput, and a higher threshold leaves the shrinking to refusals. Below
         # two places, only refusals lower it, so slow answers alone cause no pauses.

@@ -113,9 +113,10 @@ class CallLimit:
         if self._is_draining:
             return
         self._is_draining, now = True, self._timeouts.seconds()
+        # Stopping ends the running calls, which frees places. Admit nobody: `close` fails the rest.
         while self._waiting and not self._links.is_stopped:
             limit, (call, deadline, timeout, turn) = self._limit, self._waiting[0]
-            # Without a limit, no node refuses calls, so every call is admitted.
+            # There is no limit unless a node has refused a call lately. Without one, admit all.
             is_late = limit is not None and deadline - now < limit.reserve_seconds(now, timeout)
             if not (is_late or turn.called):
                 if limit is not None and not limit.has_room(now, self._began.values()):

@@ -86,7 +86,7 @@ class ClockReader:
             if known.engine:
                 asks = [partial(self._ask_gateway, partition)]
             # While a replica moves, the row has both the old and the new replica. That must not
-            # raise the majority.
+            # raise the majority. A map that does not name that number has 0 there.
             needed = majority(min(len(asks), known.replicas_in_force or len(asks)))
             transit = transit_seconds(*runner.links.connected_links())
             seconds = attempt_seconds(failures, deadline - runner.seconds(), transit)

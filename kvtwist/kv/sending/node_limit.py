@@ -149,9 +149,9 @@ class NodeLimit:
         self._short.discard(request)
         if isinstance(outcome, KvtwistError) and is_busy(outcome):
             # An attempt from before this limit had too little time for a busy node, so its refusal
-            # says little. Such refusals stop lowering the limit at two places. With a lower bound,
-            # one burst of them would make the client pause; with a higher bound, the client would
-            # keep overloading the node.
+            # says little. Such refusals lower the limit only while it is above two. With a smaller
+            # threshold, one burst of them would make the client pause. With a larger one, the
+            # client would keep overloading the node.
             shrinks = self._limit.places > 2 or not was_short
             self._limit.refused(now, seconds, request.allowed_seconds, shrinks)
             self.wait(request)

@@ -227,8 +227,8 @@ class Window:
 
         Answers that show nothing about the load are ignored. The others update the estimates of the
         latency, and end a congestion if they are within the *target*: the lowest latency plus the
-        allowed queueing, or the time for slow disks. The window shrinks after an answer above the
-        target, and grows after a faster answer only if requests wait.
+        allowed queueing, or the time for slow disks. The window shrinks after an answer well above
+        the target. An answer within the target grows it only if requests wait.
 
         In one round trip the limit doubles at most, and halves at most.
         """
@@ -264,7 +264,7 @@ class Window:
         # The shortcut at the top is allowed only when the estimates need no more updates.
         is_calm = not self._is_congested and self.latency_seconds < windows.calm_seconds
         self._calm_seconds = windows.calm_seconds if is_calm else 0.0
-        # A window that nobody waits for does not grow, since no load has tested a higher limit.
+        # Without waiters, a fast answer does not grow the window: no load has tested more.
         if seconds > target_seconds or self._waiting:
             if self.limit <= START_MIN:  # this client is not the cause: a disk may be slower now
                 self._base_seconds = min(
@@ -424,9 +424,9 @@ class Windows:
         """The window for one *kind* of requests with many keys, which span partitions."""
         window = self._for_boxes.get(kind)
         if window is None:
-            # The limit is that of 16 partitions, since boxes span partitions. A lower limit allows
-            # fewer full boxes in flight. A higher limit lets more of them queue in a node that
-            # stalls.
+            # It may grow to the maximum of 16 partitions, since boxes span partitions. A lower
+            # maximum allows fewer full boxes in flight. A higher one lets more of them queue in a
+            # node that stalls.
             window = self._for_boxes[kind] = Window(self, START_TOTAL, 16 * ANSWERS_MAX)
         return window
 

@@ -187,7 +187,7 @@ class MapGossip:
             "link_ms": (report.link and report.link.round_trip_ms) or None,
             "link_rate": (report.link and report.link.bytes_per_second) or None,
             "link_load": (report.link and report.link.load_bytes_per_second) or None,
-            "is_steady": (report.link and report.link.is_steady) or None,
+            "lost_member": (report.link and report.link.lost_member) or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -271,7 +271,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
         matches=_checked_matches(name, arguments.get("matches") or (), topology),
         stalled=None if stalled is None else frozenset(topology.groups.keys() & stalled),
         replaying=None if replaying is None else frozenset(topology.groups.keys() & replaying),
-        link=_checked_link(arguments),
+        link=_checked_link(arguments, topology),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
         return own  # as always while no replica moves
@@ -291,7 +291,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     )
 
 
-def _checked_link(arguments: Arguments) -> LinkReport | None:
+def _checked_link(arguments: Arguments, topology: Topology) -> LinkReport | None:
     """A state that this release does not know counts as no report."""
     state: Any = arguments.get("link_state")
     if state not in get_args(LinkState):
@@ -299,7 +299,9 @@ def _checked_link(arguments: Arguments) -> LinkReport | None:
     trip_ms, rate, load = (
         arguments.get(each) or 0 for each in ("link_ms", "link_rate", "link_load")
     )
-    return LinkReport(state, trip_ms, rate, load, bool(arguments.get("is_steady")))
+    lost = arguments.get("lost_member")
+    is_member = lost and any(each.name == lost for each in topology.members)
+    return LinkReport(state, trip_ms, rate, load, str(lost) if is_member else "")
 
 
 def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:

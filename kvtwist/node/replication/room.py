@@ -46,9 +46,9 @@ RECOUNT_SECONDS: Final = 0.005
 all led groups, so a shorter interval costs CPU time. With a longer interval, an outdated count
 refuses more writes."""
 SMALL_SNAPSHOT_BYTES: Final = 64 << 10
-"""A snapshot of at most this size is never refused. With a higher limit, unchecked snapshots could
-fill an exhausted disk. With a lower limit, even a nearly empty partition could not replace its old
-data there."""
+"""A snapshot of at most this size is never refused for lack of space. With a higher limit,
+unchecked snapshots could fill an exhausted disk. With a lower limit, even a nearly empty partition
+could not replace its old data there."""
 SPARE_BYTES: Final = 2 << 20
 """A larger snapshot must leave so much of an exhausted disk free. With less, the snapshot may fill
 the disk completely. With more, snapshots that would free space are refused."""

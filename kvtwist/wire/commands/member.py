@@ -80,8 +80,8 @@ class Gossip(amp.Command):
     * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
       that replay must then acknowledge entries at once, as they always do if the field is missing.
     * ``replaying`` (optional): groups in which the sender has yet to apply entries that it missed.
-    * ``link_state``, ``link_ms``, ``link_rate``, ``link_load`` and ``is_steady`` (optional): the
-      fields of `kvtwist.core.controller.slow_links.LinkReport`.
+    * ``link_state``, ``link_ms``, ``link_rate``, ``link_load`` and ``lost_member`` (optional):
+      the fields of `kvtwist.core.controller.slow_links.LinkReport`.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -108,7 +108,7 @@ class Gossip(amp.Command):
         (b"link_ms", Natural(optional=True)),
         (b"link_rate", Natural(optional=True)),
         (b"link_load", Natural(optional=True)),
-        (b"is_steady", amp.Boolean(optional=True)),
+        (b"lost_member", amp.Unicode(optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

@@ -208,8 +208,8 @@ class AdmissionControl:
         that is too long and the node is overloaded, the request is refused. Otherwise it joins the
         queue of *caller*, and a long expected wait is reported through *on_busy*.
 
-        *decide* is called once, with whether the request may begin. It must raise nothing. The time
-        of the wait is taken from ``timeout_ms`` in *arguments*.
+        *decide* is called once, with whether the request may begin, unless the caller is forgotten
+        first. It must raise nothing. The time of the wait is ``timeout_ms`` in *arguments*.
         """
         # Only the timer of a measured iteration admits waiting requests.
         if not self._is_measuring:

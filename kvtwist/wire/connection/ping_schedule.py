@@ -94,7 +94,7 @@ class PingsOnDemand(RegularPings):
         which calls have waited without a read. Then each of these is a reason to ping:
 
         1. Nothing has arrived since the last tick, unless pings are rare or the node is busy.
-        2. Calls have waited for a whole interval, or for longer at a busy node.
+        2. Calls have waited at two ticks in a row, or four at a busy node unless one may be parked.
         3. The client has sent nothing for so long that the node might close the connection as idle.
         4. The link needs an answer, and an interval has ended.
         """

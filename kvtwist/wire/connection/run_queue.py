@@ -100,6 +100,7 @@ class RunQueue:
         if len(self._waiting) >= FLOOD_CONNECTIONS_MIN:
             long_ago = self._seconds() - OVERDUE_SECONDS
             for resume, began in [*self._waiting.items()]:
+                # Only a connection that has registered for it is dropped. All others wait on.
                 if began < long_ago and resume in self.on_overdue:
                     del self._waiting[resume]
                     self.on_overdue.pop(resume)()
@@ -119,8 +120,8 @@ class RunQueue:
                 self._slice_seconds = SLICE_SECONDS if seconds < light_seconds else shared_seconds
                 began = self._waiting.pop(resume)
                 resume()
-                # It has only worked on buffered bytes, and has still not read from its socket. So
-                # its wait goes on, and can become overdue.
+                # A connection that waits again has only handled buffered bytes, and not read its
+                # socket. It keeps its old start time, so that it can become overdue.
                 if resume in self._waiting:
                     self._waiting[resume] = began
                 used[resume] = seconds + self.total_seconds - before

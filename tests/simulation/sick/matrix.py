@@ -31,6 +31,8 @@ QUOTA_ROW, QUOTA_SEVERITY, QUOTA_SECONDS = "lossy-link", 0.87, 13.0
 """The leader loses 16 % of its packets."""
 QUOTA_SEEDS, QUOTA_LATE_MAX = 60, 5
 LATENESS = {"calls succeed", "locks are kept"}
+LATE_SEVERITY, LATE_SECONDS_MAX = 0.5, 25.0
+"""A milder cell must pass, and none may be later."""
 _IN_RELEASE = """import json, sys
 sys.path.append(sys.argv[1])
 from tests.simulation.campaign import be_silent
@@ -59,9 +61,12 @@ def quota_plans(seed):
     return [Plan(QUOTA_ROW, "leader", "one", each, QUOTA_SECONDS, QUOTA_SEVERITY) for each in seeds]
 
 
-def verdict(plan, failed):
+def verdict(plan, result, failed):
     """Return "FAILED", "late" or nothing for a cell that has *failed* these checks."""
-    is_by_quota = (plan.row, plan.place) == (QUOTA_ROW, "leader")
+    is_lossy = (plan.row, plan.place) == (QUOTA_ROW, "leader") and result.severity >= LATE_SEVERITY
+    is_by_quota = is_lossy and all(
+        each < LATE_SECONDS_MAX for each in result.failures + result.lost_locks
+    )
     return "" if not failed else "late" if is_by_quota and {*failed} <= LATENESS else "FAILED"
 
 
@@ -87,7 +92,9 @@ def report(plan, result, released, is_verbose):
     moves = sorted(round(each, 1) for times in result.moves.values() for each in times)
     notes = [f"{COMPARED_RELEASE}: {late_failures(plan, released)}"] if released else []
     notes += (
-        [f"{verdict(plan, failed)} with seed {plan.seed}: {', '.join(failed)}"] if failed else []
+        [f"{verdict(plan, result, failed)} with seed {plan.seed}: {', '.join(failed)}"]
+        if failed
+        else []
     )
     print(
         f"{plan!s:42}{result.severity:8.2f}{result.calls:7}{len(result.failures) - late:7}"
@@ -100,7 +107,7 @@ def report(plan, result, released, is_verbose):
         print(f"  lost locks at {[round(each, 1) for each in result.lost_locks]}")
         for text, same in groupby(sorted(result.statuses), lambda each: each[2]):
             print(f"  {next(same)[0]:6.1f} {text}")
-    return verdict(plan, failed)
+    return verdict(plan, result, failed)
 
 
 def main(arguments):

@@ -50,7 +50,7 @@ class QuotaTests(SynchronousTestCase):
     def status(self, late_count, cells="quota", **changes):
         def run(_, __, plan):
             failures = [11.0] if plan.seed <= late_count else []
-            return Result("node-1", 0.0, 100, failures, [], {}, [])._replace(**changes), None
+            return Result("node-1", 0.87, 100, failures, [], {}, [])._replace(**changes), None
 
         self.patch(matrix, "run", run)
         self.patch(matrix, "python_of", lambda _: None)
@@ -64,6 +64,7 @@ class QuotaTests(SynchronousTestCase):
 
     def test_all_else_stays_strict(self):
         self.assertEqual(self.status(0, "lossy-link/leader"), 0)
-        self.assertEqual(self.status(0, "lossy-link/leader", severity=1.0), 1)
+        for changes in ({"severity": 1.0}, {"severity": 0.4}, {"failures": [25.0]}):
+            self.assertEqual(self.status(0, "lossy-link/leader", **changes), 1)
         self.assertEqual(self.status(0, "lossy-link/follower"), 1)
         self.assertEqual(self.status(0, "short-delay/leader"), 1)

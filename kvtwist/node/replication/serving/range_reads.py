@@ -282,7 +282,7 @@ def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
     """Read the pages of the first *jobs* on the store's thread, each job from one view.
 
     Other reads wait for the thread, so a trip does about the work of one full page. It ends before
-    a job of several pages if half of that work is done, after a page that was cut short or reaches
+    a job of several pages after half a page's records, after a page that was cut short or reaches
     the limits, and at an error. The last result may lack pages. `PageReader._ended` queues the jobs
     without a result again.
     """
