@@ -2,7 +2,10 @@
 
 import re
 
-RENAMES = ()
+RENAMES = (
+    # The sentence names the leader now. Only a module that is not replayed compares it.
+    (r"^    STALLED,\n", ""),
+)
 """Pairs of a regular expression and its replacement."""
 
 

@@ -29,7 +29,7 @@ from kvtwist.core.state.scan import BYTES_MAX, ScanRange
 from kvtwist.core.state.snapshot import restore
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import ConditionsFailed, ConfigurationError, KvtwistError, Refused
-from kvtwist.kv.sending.rounds import Round
+from kvtwist.kv.sending.rounds import PlainObserveKeys, Round
 from kvtwist.kv.sending.scan_pages import ScanPages
 from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.replication.host import ReplicaHost
@@ -487,7 +487,12 @@ class SharedTests(LayoutCase):
     def requests(self):
         """How often the client calls these from now on."""
         sent = Counter()
-        for owner, name in ((Round, "pack"), (ScanPages, "_ask"), (Rounds, "read")):
+        for owner, name in (
+            (Round, "pack"),
+            (PlainObserveKeys, "result_of"),
+            (ScanPages, "_ask"),
+            (Rounds, "read"),
+        ):
             before = getattr(owner, name)
             self.patch(owner, name, lambda *a, o=owner, call=before: sent.update([o]) or call(*a))
         return sent
@@ -516,7 +521,7 @@ class SharedTests(LayoutCase):
         self.assertEqual(len(self.result(self.client.transaction(*map(Get, KEYS)))), PARTITIONS)
         items = self.result(Deferred.fromCoroutine(all_items(self.client.scan(snapshot=True))))
         self.assertEqual([each.key.decode() for each in items], sorted(KEYS))
-        self.assertEqual(sent, {Round: 1, ScanPages: 1})
+        self.assertEqual(sent, {PlainObserveKeys: 1, ScanPages: 1})
 
     def test_a_large_snapshot(self):
         """It is read from several views, so it needs rounds."""

@@ -141,7 +141,7 @@ class TransactionSimulation(Simulation):
     def _made_run(self, before: Any) -> Any:
         async def run(first: Any) -> None:
             await before(first)
-            if isinstance(first, Round) and first._options == {"is_tentative": False}:
+            if isinstance(first, Round) and first._wanted and not (first._before or first._options):
                 is_last = first.is_unchanged and not first.last_errors
                 self.banks.counts["atomic read: one round across logs"] += is_last
 
