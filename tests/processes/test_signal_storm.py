@@ -26,7 +26,7 @@ SMALL_FACTORS = {
         log:total_bytes observing:__init__ observing:found outages:_without_quorum
         partition_map:preferred_replicas partitions:found raft_codec:_read_append
         range_cache:size_bytes reader:_keep_waiting reader:_leaves_peer_idle requests:held_bytes
-        rounds:_note_revisions run_queue:_next_iteration scatter:__mypyc_generator_helper__
+        rounds:_note_revisions run_queue:_next_iteration scatter:_conclude
         sorted_map:_merge state:__call__ window:wait""",
     "at most 4,096 partitions, and constants up to 1 MiB": """
         compaction:_exceeds compaction:_find_cut compaction:_is_large compaction:compact

@@ -43,7 +43,7 @@ class CellTests(SynchronousTestCase):
             self.passed(row, seconds=15, severity=1.0)
 
     def test_silences_count_against_a_lossy_leader(self):
-        self.passed("lossy-link", seconds=13, severity=0.87, seed=629690689)
+        self.passed("lossy-link", seconds=13, severity=0.87, seed=1)
 
 
 class QuotaTests(SynchronousTestCase):
