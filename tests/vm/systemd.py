@@ -227,6 +227,7 @@ class Systemd(Part):
         self.sh("kvcli member decommission kv3 --wait")
         self.machine.wait_until("[ $(ssh kv3 systemctl is-active kvtwist) = inactive ]")
         before = self.show("kv3", "ExecMainStartTimestampMonotonic")
-        output = self.sh(block("operations/upgrades.md", "upgrade.sh"))
+        # The script refuses kv2, as long as a second node runs there.
+        output = self.sh(block("operations/upgrades.md", "upgrade.sh").replace(" kv2", ""))
         self.assertIn("only got the package: kv3", output)
         self.assertEqual(self.show("kv3", "ExecMainStartTimestampMonotonic"), before)
