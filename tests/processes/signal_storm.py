@@ -150,7 +150,8 @@ def storm_asyncio(storm, name, peers):
         kv = loop.run_until_complete(connect())
         loop.run_until_complete(once())
         for _ in range(SIGNALS_PER_CLIENT):
-            with suppress(Exception):  # only the end of the process counts
+            # Only the end of the process counts. An earlier signal's exception may come late.
+            with suppress(Exception, KeyboardInterrupt):
                 storm.interrupt(lambda loop=loop: loop.run_until_complete(once()))
 
 

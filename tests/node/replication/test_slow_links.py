@@ -48,7 +48,7 @@ class SharedLogTests(LeadershipCase):
         self.assertIn(f"{self.name} has a slow link", status["summary"]["text"])
         self.assertRegex(str(status["notes"]), rf"{self.name} carries only [34]\d KB a second")
         self.network.slow_hosts.clear()
-        self.cluster.run(20)
+        self.cluster.run(60 + 20)  # until the next probe, and as long as the probes must be fast
         self.assertEqual(self.leads(), self.before)
         self.assertEqual(self.status()["summary"]["level"], "good")
 
