@@ -129,6 +129,8 @@ class Permit(Acquisition[HeldLock]):
 
     async def _join_line(self) -> None:
         if self._ticket is not None:  # it is lost, perhaps in a snapshot with several copies
+            # A late renewal may have kept it, and the caller would wait behind it.
+            _quietly(self._kv.delete(ticket_key(self._prefix, self._name)))
             self._name = unique_name()
         kv, key = self._kv, ticket_key(self._prefix, self._name)
         ttl_seconds, began = self._ticket_seconds, kv.seconds()

@@ -160,6 +160,24 @@ class LineTests(RecipeCase):
         await waiting
 
     @simulated
+    async def test_a_waiter_does_not_wait_behind_its_own_lost_ticket(self):
+        held = await self.kv.semaphore("s", 1, ttl_seconds=3).take()
+        waiting = self.other.semaphore("s", 1, wait_seconds=20).take()
+        await self.sleep(0.5)
+        (lost,) = await self.contents(PREFIX + "waiter:")
+        with self.frozen(self.other):
+            await self.sleep(0.1)
+            await self.kv.touch(lost, 60)  # as a renewal does whose answer comes too late
+            await self.sleep(5)
+        await self.sleep(1)
+        (ticket,) = await self.contents(PREFIX + "waiter:")
+        self.assertNotEqual(ticket, lost)
+        await held.give_back()
+        began = self.now
+        await waiting
+        self.assertLess(self.now - began, 0.1)
+
+    @simulated
     async def test_a_waiter_that_gives_up_leaves_nothing(self):
         await self.kv.semaphore("s", 1).take()
         with self.assertRaises(LockTaken):
