@@ -99,4 +99,4 @@ def _note_leader(state: State, leader: int) -> None:
     assert state.leader in (0, leader), "two leaders in one term (paper, 5.2: Election Safety)"
     state.leader = leader
     state.elapsed_ticks = 0
-    state.heard_at = state.now
+    state.heard_tick = state.now

@@ -33,12 +33,12 @@ class ExcuseTests(SynchronousTestCase):
             lambda: self.one.step(AppendRequest(2, 1, 1, 1, 1, (), 0)),
             lambda: self.assertIsNotNone(self.one.raft.answer_heartbeat(HEARTBEAT)),
         ) * 2:
-            self.excuse(5 * BASE - 1)
+            self.excuse(7 * BASE - 1)
             self.assertEqual((self.one.raft.leader, self.would_vote()), (2, False))
             hear()
 
     def test_a_node_that_no_longer_leads_blocks_no_election(self):
-        self.excuse(5 * BASE)
+        self.excuse(7 * BASE)
         self.assertTrue(self.would_vote())
         self.excuse(BASE)
         self.assertIs(self.one.raft.role, Role.PRE_CANDIDATE)

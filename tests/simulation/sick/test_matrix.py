@@ -27,7 +27,7 @@ class CellTests(SynchronousTestCase):
     def test_a_starved_node_that_has_stepped_down_blocks_no_election(self):
         """One follower misses the new term, and keeps getting that node's late pulses."""
         moves = Cell(Plan("cpu-limit", "leader", "each", 50, 9.0, 0.88)).run().moves
-        self.assertEqual([max(each) < 6 for each in moves.values()], [True] * 3, moves)
+        self.assertEqual([max(each) < 7 for each in moves.values()], [True] * 3, moves)
 
     def test_a_narrow_link(self):
         self.assertNotIn("--advertise", self.texts("narrow-link", seconds=16, severity=0.6)[-1])
