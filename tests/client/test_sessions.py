@@ -317,6 +317,46 @@ class OpeningTests(SynchronousTestCase):
             for other in others:
                 self.successResultOf(other)
 
+    def fail_first_of(self, *deadlines: float) -> list[Deferred[Any]]:
+        """Return the other writes."""
+        first, *others = [self.begun(b"%d" % at, each) for at, each in enumerate(deadlines)]
+        self.asked[0][1].errback(NotSent("its time is up"))
+        self.clock.advance(0)
+        self.failureResultOf(first, NotSent)
+        return others
+
+    def test_the_latest_deadline_opens_for_all_in_their_order(self) -> None:
+        writes = self.fail_first_of(1.0, 1.1, 5.0, 4.0)
+        self.assertEqual([key for key, _ in self.asked], [b"0", b"1", b"2"])
+        self.asked[1][1].errback(NotSent("its time is up"))
+        self.clock.advance(0)
+        self.failureResultOf(writes.pop(0), NotSent)
+        writes.append(self.begun(b"4", 6.0))
+        self.asked[2][1].callback({"session": 7, "generation": 3})
+        self.clock.advance(0)
+        begun = [self.successResultOf(each) for each in writes]
+        self.assertEqual(
+            [(it.id, it.key, seq) for it, seq in begun], [(7, b"2", n) for n in range(3)]
+        )
+        self.assertTrue(self.asked[-1][1].called)
+
+    def test_only_one_long_opening_runs_and_its_error_fails_no_write(self) -> None:
+        hasty, *others = self.fail_first_of(1.0, 1.1, 1.2, 5.0)
+        self.asked[1][1].errback(NotSent("its time is up"))
+        self.clock.advance(0)
+        self.failureResultOf(hasty, NotSent)
+        self.assertEqual([key for key, _ in self.asked], [b"0", b"1", b"3", b"2"])
+        self.asked[2][1].errback(TooLarge("the key has 5,000 bytes"))
+        self.answer()
+        self.assertEqual([self.successResultOf(each)[1] for each in others], [0, 1])
+
+    def test_a_late_answer_to_the_long_opening_is_dropped(self) -> None:
+        writes = self.fail_first_of(1.0, 1.1, 5.0)
+        self.asked[1][1].callback({"session": 7, "generation": 3})
+        self.answer(8)
+        writes.append(self.begun(b"3"))
+        self.assertEqual([self.successResultOf(each)[0].id for each in writes], [7] * 3)
+
     def test_deadline_while_opening(self) -> None:
         """Promise 5: a write that waits for a session ends by its own deadline."""
         first, hasty = self.begun(b"0", deadline=60.0), self.begun(b"1", deadline=2.0)

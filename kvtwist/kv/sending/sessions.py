@@ -37,6 +37,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.protocols import amp
+from twisted.python.failure import Failure
 
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.fields import U64_MAX
@@ -210,16 +211,28 @@ class PartitionSession:
 
     :ivar is_opening: whether a write opens a session now. Other writes wait for it.
     :ivar opening_deadline: when the opening ends at the latest.
-    :ivar waiting: called in this order when the opening has ended.
+    :ivar waiting: for each waiting write, its deadline, its key, and what is called when the
+        opening has ended. They are called in this order.
+    :ivar has_long_opening: whether `ClientSessions._begin_long_opening` runs.
+    :ivar end_opening_with: ends the opening of a write early, with another session.
     """
 
-    __slots__ = ("is_opening", "opening_deadline", "session", "waiting")
+    __slots__ = (
+        "end_opening_with",
+        "has_long_opening",
+        "is_opening",
+        "opening_deadline",
+        "session",
+        "waiting",
+    )
 
     def __init__(self) -> None:
         self.session: ClientSession | None = None
         self.is_opening = False
         self.opening_deadline = 0.0
-        self.waiting: list[Callable[[], None]] = []
+        self.waiting: list[tuple[float, bytes, Callable[[], None]]] = []
+        self.has_long_opening = False
+        self.end_opening_with: Callable[[ClientSession], None] | None = None
 
 
 class ClientSessions:
@@ -283,7 +296,7 @@ class ClientSessions:
             if not entry.is_opening:
                 return await self._open(entry, partition, key, deadline)
             waiting: Deferred[None] = Deferred()
-            entry.waiting.append(partial(_fire, waiting))
+            entry.waiting.append((deadline, key, partial(_fire, waiting)))
             await self._before(waiting, deadline, "no session was opened yet")
         return entry.session
 
@@ -297,7 +310,7 @@ class ClientSessions:
         entry = self.by_partition[partition_of(key, len(self.by_partition))]
         if not entry.is_opening or entry.opening_deadline > deadline:
             return False
-        entry.waiting.append(proceed)
+        entry.waiting.append((deadline, key, proceed))
         return True
 
     def forget_unusable(
@@ -320,31 +333,73 @@ class ClientSessions:
     ) -> ClientSession:
         entry.is_opening = True
         entry.opening_deadline = deadline
+        others: list[ClientSession] = []
+
+        def end_with(other: ClientSession) -> None:
+            others.append(other)
+            asking.cancel()
+
+        def failed(failure: Failure) -> ClientSession | Failure:
+            return others[0] if others else failure
+
         try:
-            answer = await self._open_session(key, deadline)
-            session = ClientSession(
-                partition, answer["session"], answer["generation"], answer.get("scope"), key
-            )
+            asking = self._ask(partition, key, deadline)
+            entry.end_opening_with = end_with
+            session = await asking.addErrback(failed)
         except BaseException:
-            self._reactor.callLater(0, self._opening_ended, entry, None)
+            self._reactor.callLater(0, self._opening_ended, entry, partition, None)
             raise
+        finally:
+            entry.end_opening_with = None
         # The write that opened the session goes first, then the waiting ones in their order. Until
         # then `by_partition` does not show the session, so new writes come last.
-        self._reactor.callLater(0, self._opening_ended, entry, session)
+        self._reactor.callLater(0, self._opening_ended, entry, partition, session)
         return session
 
-    def _opening_ended(self, entry: PartitionSession, session: ClientSession | None) -> None:
+    def _ask(self, partition: int, key: bytes, deadline: float) -> Deferred[ClientSession]:
+        return self._open_session(key, deadline).addCallback(
+            lambda answer: ClientSession(
+                partition, answer["session"], answer["generation"], answer.get("scope"), key
+            )
+        )
+
+    def _opening_ended(
+        self, entry: PartitionSession, partition: int, session: ClientSession | None
+    ) -> None:
         """Let the waiting writes continue.
 
-        If opening has failed, the first of them tries to open a session, with its own deadline. The
-        others then wait for that.
+        If opening has failed, the first of them tries to open a session, with its own deadline, so
+        that it gets its own error. The others then wait for that.
         """
         entry.is_opening = False
         if session is not None and not session.is_expired:
             entry.session = session
         waiting, entry.waiting = entry.waiting, []
-        for proceed in waiting:
+        for _, _, proceed in waiting:
             proceed()
+        if session is None and entry.waiting and not entry.has_long_opening:
+            self._begin_long_opening(entry, partition)
+
+    def _begin_long_opening(self, entry: PartitionSession, partition: int) -> None:
+        """Ask for a session until the latest deadline of the waiting writes, unless it is no later.
+
+        Under steady writes, the first waiting write always has little time left. If that is less
+        than a round trip, no write would ever open a session again. The write that is opening when
+        the answer arrives takes this session, so the writes keep their order.
+        """
+        deadline, key = max([(each[0], each[1]) for each in entry.waiting])
+        if deadline <= entry.opening_deadline:
+            return
+
+        def ended(result: ClientSession | Failure) -> None:
+            entry.has_long_opening = False
+            if isinstance(result, Failure):
+                result.trap(KvtwistError)  # each write reports the error of its own opening
+            elif entry.end_opening_with is not None:
+                entry.end_opening_with(result)
+
+        entry.has_long_opening = True
+        self._ask(partition, key, deadline).addBoth(ended)
 
     async def _before(self, waiting: Deferred[Any], deadline: float, reason: str) -> Any:
         """Wait for the result of *waiting*.
