@@ -70,3 +70,29 @@ class DistantClientTests(RecipeCase):
     async def test_a_put_that_has_not_waited_is_always_sent(self):
         await self.kv.put("k", "old")
         self.assertEqual(await self.put_within(0.1), (True, OutcomeUnknown))
+
+    @simulated
+    async def test_a_late_release_is_sent(self):
+        version = await self.other.put("k", "held")
+        await self.kv.get("k")
+        with self.assertRaises(OutcomeUnknown):
+            await self.kv.with_timeout(0.7).delete("k", version=version)
+        self.assertEqual(await self.contents(), {})
+
+    async def assert_errback_passes_no_waiting_write(self, opener_seconds, seconds):
+        await self.kv.get("k")
+        self.kv.with_timeout(opener_seconds).put("{k}opener", "").addErrback(lambda _: None)
+        late = self.kv.with_timeout(seconds).put("{k}late", "")
+        late.addErrback(lambda _: self.kv.put("k", "second"))
+        self.kv.put("k", "first")
+        await self.sleep(3)
+        self.assertEqual(await self.contents(), {"k": "second"})
+
+    @simulated
+    async def test_the_errback_of_a_late_write_keeps_the_order(self):
+        await self.assert_errback_passes_no_waiting_write(0.6, 0.7)
+
+    @simulated
+    async def test_the_errback_of_a_write_without_time_keeps_the_order(self):
+        """The session arrives just after the deadline."""
+        await self.assert_errback_passes_no_waiting_write(0.39, 0.4)

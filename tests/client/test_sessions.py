@@ -357,6 +357,14 @@ class OpeningTests(SynchronousTestCase):
         writes.append(self.begun(b"3"))
         self.assertEqual([self.successResultOf(each)[0].id for each in writes], [7] * 3)
 
+    def test_the_long_opening_ends_with_the_last_write(self) -> None:
+        for write in self.fail_first_of(1.0, 1.1, 5.0):
+            self.assertFalse(self.asked[2][1].called)
+            write.cancel()
+            self.failureResultOf(write, CancelledError)
+        self.clock.advance(0)
+        self.assertEqual([answer.called for _, answer in self.asked], [True] * 3)
+
     def test_deadline_while_opening(self) -> None:
         """Promise 5: a write that waits for a session ends by its own deadline."""
         first, hasty = self.begun(b"0", deadline=60.0), self.begun(b"1", deadline=2.0)

@@ -35,7 +35,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -213,14 +213,14 @@ class PartitionSession:
     :ivar opening_deadline: when the opening ends at the latest.
     :ivar waiting: for each waiting write, its deadline, its key, and what is called when the
         opening has ended. They are called in this order.
-    :ivar has_long_opening: whether `ClientSessions._begin_long_opening` runs.
+    :ivar long_opening: see `ClientSessions._begin_long_opening`; ``None`` if none runs.
     :ivar end_opening_with: ends the opening of a write early, with another session.
     """
 
     __slots__ = (
         "end_opening_with",
-        "has_long_opening",
         "is_opening",
+        "long_opening",
         "opening_deadline",
         "session",
         "waiting",
@@ -231,7 +231,7 @@ class PartitionSession:
         self.is_opening = False
         self.opening_deadline = 0.0
         self.waiting: list[tuple[float, bytes, Callable[[], None]]] = []
-        self.has_long_opening = False
+        self.long_opening: Deferred[ClientSession] | None = None
         self.end_opening_with: Callable[[ClientSession], None] | None = None
 
 
@@ -339,8 +339,10 @@ class ClientSessions:
             others.append(other)
             asking.cancel()
 
-        def failed(failure: Failure) -> ClientSession | Failure:
-            return others[0] if others else failure
+        def failed(failure: Failure) -> ClientSession:
+            if not others:
+                failure.raiseException()
+            return others[0]
 
         try:
             asking = self._ask(partition, key, deadline)
@@ -377,7 +379,10 @@ class ClientSessions:
         waiting, entry.waiting = entry.waiting, []
         for _, _, proceed in waiting:
             proceed()
-        if session is None and entry.waiting and not entry.has_long_opening:
+        if entry.long_opening is not None:
+            if not entry.is_opening:  # no write needs it any more
+                entry.long_opening.cancel()
+        elif session is None and entry.waiting:
             self._begin_long_opening(entry, partition)
 
     def _begin_long_opening(self, entry: PartitionSession, partition: int) -> None:
@@ -392,14 +397,14 @@ class ClientSessions:
             return
 
         def ended(result: ClientSession | Failure) -> None:
-            entry.has_long_opening = False
+            entry.long_opening = None
             if isinstance(result, Failure):
-                result.trap(KvtwistError)  # each write reports the error of its own opening
+                result.trap(KvtwistError, CancelledError)  # each write has its own opening's error
             elif entry.end_opening_with is not None:
                 entry.end_opening_with(result)
 
-        entry.has_long_opening = True
-        self._ask(partition, key, deadline).addBoth(ended)
+        entry.long_opening = asking = self._ask(partition, key, deadline)
+        asking.addBoth(ended)
 
     async def _before(self, waiting: Deferred[Any], deadline: float, reason: str) -> Any:
         """Wait for the result of *waiting*.
