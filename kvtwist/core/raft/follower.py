@@ -59,11 +59,11 @@ def _reject(state: State, request: AppendRequest) -> None:
 
 def on_heartbeat(state: State, heartbeat: Heartbeat) -> None:
     """The leader is alive. If it is quiescent and this log is complete, this replica becomes
-    quiescent, too."""
+    quiescent, too, unless it has a read that may have to time out."""
     _note_leader(state, heartbeat.sender)
     state.log.commit(heartbeat.commit)
     if heartbeat.quiesce and state.log.commit_index == state.log.last_index == heartbeat.commit:
-        state.is_quiescent = True
+        state.is_quiescent = not (state.forwarded_reads or state.reads_to_forward)
     state.send_when_voted(
         HeartbeatResponse(state.replica, heartbeat.sender, state.term, heartbeat.round)
     )
