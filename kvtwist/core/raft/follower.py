@@ -59,7 +59,7 @@ def _reject(state: State, request: AppendRequest) -> None:
 
 def on_heartbeat(state: State, heartbeat: Heartbeat) -> None:
     """The leader is alive. If it is quiescent and this log is complete, this replica becomes
-    quiescent, too, unless it has a read that may have to time out."""
+    quiescent, too, unless a read waits for its answer: if that is lost, only ticks end it."""
     _note_leader(state, heartbeat.sender)
     state.log.commit(heartbeat.commit)
     if heartbeat.quiesce and state.log.commit_index == state.log.last_index == heartbeat.commit:
