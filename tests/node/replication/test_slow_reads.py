@@ -228,3 +228,35 @@ class ThreeNodesTests(SlowReadsCase):
 
 class SharedLogTests(ThreeNodesTests):
     groups = "one"
+
+
+class SwitchTests(SlowReadsCase):
+    size, groups = 3, "each"
+
+    def shares_log_beside(self, rate):
+        """Whether the log gets shared while node-1 counts as slow, and its reads go on."""
+        clients, host = (
+            [self.connect(5.0) for _ in range(20)],
+            partitions_of(self.cluster.nodes[1])._host,
+        )
+        self.slow_down(1, rate=40)
+        self.offer(clients, RATE, 4)
+        self.assertTrue(host.disk_speeds.slow_record_us)
+        self.cluster.run(6)
+        self.cluster.disks[1].record_seconds = 1 / rate
+        address = self.cluster.addresses[0]
+
+        def read_there(client, key):
+            return client.ask(address, commands.Get, {"key": key, "consistency": commands.STALE})
+
+        self.offer(clients, 20, 3, read_there)
+        self.client.change_map("set", "groups", "one")
+        self.offer(clients, 20, 8, read_there)
+        self.assertTrue(host.disk_speeds.slow_record_us)
+        return host.topology.is_shared
+
+    def test_a_slow_disk_that_keeps_up_delays_no_switch(self):
+        self.assertTrue(self.shares_log_beside(rate=200))
+
+    def test_a_saturated_disk_delays_it(self):
+        self.assertFalse(self.shares_log_beside(rate=15))
