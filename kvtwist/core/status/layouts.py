@@ -103,7 +103,9 @@ def _blockers(
     if is_shared:  # only an exhausted disk counts, and it has under three quarters of its reserve
         low = {name: each for name, each in low.items() if 4 * each[0] < 3 * each[1]}
     else:
-        slow.update(slow_members(answers.values()), starved)
+        # Slow reads do not always delay a switch, so naming them could hide its real obstacle.
+        others = [each for each in answers.values() if not each.get("slow_record_us")]
+        slow.update(slow_members(others), starved)
     found = {each.member: NEW for each in replicas if not each.is_voter}
     found |= {each.member: each.why for verdict in verdicts for each in verdict.replica_problems}
     for name in slow:

@@ -231,32 +231,50 @@ class SharedLogTests(ThreeNodesTests):
 
 
 class SwitchTests(SlowReadsCase):
+    """The reads of node-1 have saturated its disk, and it has handed over."""
+
     size, groups = 3, "each"
 
-    def shares_log_beside(self, rate):
-        """Whether the log gets shared while node-1 counts as slow, and its reads go on."""
-        clients, host = (
-            [self.connect(5.0) for _ in range(20)],
-            partitions_of(self.cluster.nodes[1])._host,
-        )
+    def setUp(self):
+        super().setUp()
+        self.clients = [self.connect(5.0) for _ in range(20)]
+        self.host = partitions_of(self.cluster.nodes[1])._host
         self.slow_down(1, rate=40)
-        self.offer(clients, RATE, 4)
-        self.assertTrue(host.disk_speeds.slow_record_us)
+        self.offer(self.clients, RATE, 4)
         self.cluster.run(6)
+
+    def read_there(self, per_second, seconds):
+        def read(client, key):
+            arguments = {"key": key, "consistency": commands.STALE}
+            return client.ask(self.cluster.addresses[0], commands.Get, arguments)
+
+        self.offer(self.clients, per_second, seconds, read)
+        self.assertTrue(self.host.disk_speeds.slow_record_us)
+
+    def seals_beside(self, rate):
+        """Ask for a shared log while the reads go on, and return whether a switch has begun."""
         self.cluster.disks[1].record_seconds = 1 / rate
-        address = self.cluster.addresses[0]
-
-        def read_there(client, key):
-            return client.ask(address, commands.Get, {"key": key, "consistency": commands.STALE})
-
-        self.offer(clients, 20, 3, read_there)
+        self.read_there(20, 3)
         self.client.change_map("set", "groups", "one")
-        self.offer(clients, 20, 8, read_there)
-        self.assertTrue(host.disk_speeds.slow_record_us)
-        return host.topology.is_shared
+        self.read_there(20, 8)
+        return any(each.kind == "layout" for each in self.cluster.nodes[2].events.after(0))
 
-    def test_a_slow_disk_that_keeps_up_delays_no_switch(self):
-        self.assertTrue(self.shares_log_beside(rate=200))
+    def test_a_disk_that_keeps_up_delays_no_switch(self):
+        self.assertTrue(self.seals_beside(rate=200))
+        self.assertTrue(self.host.topology.is_shared)
 
     def test_a_saturated_disk_delays_it(self):
-        self.assertFalse(self.shares_log_beside(rate=15))
+        self.assertFalse(self.seals_beside(rate=15))
+
+    def test_a_read_that_has_hung_delays_it_until_the_disk_is_fast(self):
+        self.cluster.disks[1].record_seconds = 2
+        self.read_there(1, 1)
+        self.cluster.run(2.5)
+        self.assertFalse(self.seals_beside(rate=200))
+        self.cluster.run(20)
+        self.assertTrue(self.host.topology.is_shared)
+
+    def test_status_names_the_real_obstacle(self):
+        self.result(self.client.change_map("pause"))
+        self.assertFalse(self.seals_beside(rate=200))
+        self.assertRegex(str(self.status()), "the switch waits until .* is not paused")
