@@ -19,7 +19,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 EVICTABLE_PREFIX: Final = b"kvtwist-evictable:"
 """It is no option, so that no mistake in a node's options can delete other data."""
-DEFAULT_BYTES: Final = 256 << 20
 SMALL_BYTES: Final = 256
 """Values up to this size are often locks and counters."""
 SMALL_PART: Final = 0.25
@@ -50,6 +49,15 @@ class EvictionFigures(NamedTuple):
     size_bytes: int
     evicted_keys: int
     oversized_keys: int
+
+
+class NoBound(NamedTuple):
+    """What a node reports that could evict, but has no bound.
+
+    :ivar has_seen_keys: whether it has applied a change of an evictable key since it started.
+    """
+
+    has_seen_keys: bool
 
 
 class Sizes(NamedTuple):

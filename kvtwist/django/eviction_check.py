@@ -56,9 +56,10 @@ async def warn_unless_evicting(client: Client) -> None:
                     _warned.add(topology.cluster_id)
                     state.log.report(
                         "the cache",
-                        f"has the option EVICTABLE, but {leader.name} evicts nothing, because it is"
-                        " a gateway or older than 0.11.0. The cache can fill the disks: upgrade"
-                        " the nodes, or give each entry a timeout",
+                        f"has the option EVICTABLE, but {leader.name} evicts nothing, so the cache"
+                        " can fill the disks. Start all nodes with --evictable-bytes-max, as in"
+                        " 256MiB. Gateways and nodes before 0.11.0 lack that option: there, give"
+                        " each entry a timeout",
                     )
             return
         await state.pause(RETRY_SECONDS)

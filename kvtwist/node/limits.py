@@ -95,9 +95,8 @@ class Limits:
     )
     evictable_bytes_max: int = _setting(
         0,
-        "The size of all keys under kvtwist-evictable:, of which the oldest are evicted. Use the "
-        "same value on all nodes. 0: 256 MiB, but at most an eighth of the disk, or with --memory "
-        "a quarter of data_bytes_max.",
+        "The size of all keys under kvtwist-evictable:, beyond which the oldest are DELETED. Use "
+        "the same value on all nodes. 0: nothing is evicted.",
     )
 
     def __post_init__(self) -> None:

@@ -14,10 +14,13 @@ from kvtwist.api.operations import (
 from kvtwist.core.eviction import EVICTABLE_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.core.text import quoted
+from kvtwist.kv.kv import KV
 
 TTL_SECONDS: Final = 10.0
 TTL_SECONDS_MIN: Final = 1.0
 """A shorter lease could end during an ordinary request."""
+
+_warned: set[str] = set()
 
 
 def checked_lease(ttl_seconds: Duration | None, what: str) -> float:
@@ -41,12 +44,18 @@ def checked_count(name: str, number: int, highest: int) -> int:
     return number
 
 
-def check_not_evictable(what: str, prefix: bytes, name: bytes) -> None:
-    """Refuse a *name* whose keys the nodes could evict. Its helper keys continue with a colon."""
-    if (prefix + name + b":").startswith(EVICTABLE_PREFIX):
-        raise ValueError(
-            f"the {what} {quoted(prefix + name)} could vanish, because nodes evict keys with the"
-            f" prefix {EVICTABLE_PREFIX.decode()!r}: choose a name outside that prefix"
+def warn_if_evictable(kv: KV, what: str, name: bytes) -> None:
+    """Log the first *what* of this process whose keys the nodes could evict.
+
+    It is not refused, because the name is safe on nodes without a bound, where released programs
+    may use it. Its helper keys continue with a colon.
+    """
+    if (kv.prefix + name + b":").startswith(EVICTABLE_PREFIX) and what not in _warned:
+        _warned.add(what)
+        kv.links.log.announce(
+            f"the {what} {quoted(kv.prefix + name)}",
+            "can vanish if the nodes have --evictable-bytes-max: choose a name outside the prefix"
+            f" {EVICTABLE_PREFIX.decode()!r}",
         )
 
 

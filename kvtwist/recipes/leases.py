@@ -15,7 +15,7 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import LockLost, ManyFailed
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
-from kvtwist.recipes.arguments import check_not_evictable, checked_lease
+from kvtwist.recipes.arguments import checked_lease, warn_if_evictable
 from kvtwist.recipes.renewal import GIVEN_BACK, LEASE_OVER, Renewal
 
 _Result = TypeVar("_Result")
@@ -118,7 +118,7 @@ def leased(
     if kv.links is not lease._kv.links:
         raise ValueError("the lease belongs to another client, or to the parent of this process")
     for each in many_keys if key is None else (key,):
-        check_not_evictable("leased key", kv.prefix, checked_bytes("key", each))
+        warn_if_evictable(kv, "leased key", checked_bytes("key", each))
     if lease._why_over:
         return fail(_loss(lease._why_over))
     began = kv.seconds()

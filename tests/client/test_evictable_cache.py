@@ -1,6 +1,7 @@
 """The option ``EVICTABLE`` of a cache, and the warning that nothing is evicted."""
 
 import asyncio
+import unittest
 from contextlib import ExitStack
 from unittest import mock
 
@@ -14,15 +15,17 @@ from kvtwist.core.rights import Kind, Principal
 from kvtwist.django import eviction_check
 from kvtwist.django.cache import KvtwistCache
 from kvtwist.django.eviction_check import RETRY_SECONDS, warn_unless_evicting
+from kvtwist.node.limits import Limits
 from kvtwist.node.monitoring.responders import StatusResponders
+from kvtwist.recipes import arguments
 from tests.certificates import Certificates
 from tests.client.test_django import DjangoCase
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase, DurableCluster
 from tests.engines.gateways import Gateways
-from tests.recipes.test_evictable_names import RECIPES, REFUSED
 
 EVICTABLE = {"OPTIONS": {"EVICTABLE": True}}
+LIMITS = Limits(evictable_bytes_max=1 << 20)
 
 
 class OptionTests(DjangoCase):
@@ -83,26 +86,22 @@ class OptionTests(DjangoCase):
         with mock.patch.object(redirects, "active", redirect):
             self.assertEqual(checks(lambda cache: cache.set("a", 1), EVICTABLE), 0)
 
-    def test_the_other_clients_refuse_evictable_names(self):
+    def test_the_other_clients_warn_of_evictable_names(self):
         async def with_asyncio():
             async with aio.Client(self.node.peers) as client:
-                for prefix, name in REFUSED:
-                    kv = client.with_prefix(prefix)
-                    for what in RECIPES.keys() - {"election"}:
-                        with self.assertRaisesRegex(ValueError, "evict"):
-                            async with RECIPES[what](kv, name):
-                                pass
-                    with self.assertRaisesRegex(ValueError, "evict"):
-                        await kv.election(name).leader()
-
-        asyncio.run(with_asyncio())
-        for prefix, name in REFUSED:
-            kv = self.kv.with_prefix(prefix)
-            for what in RECIPES.keys() - {"election"}:
-                with self.assertRaisesRegex(ValueError, "evict"), RECIPES[what](kv, name):
+                kv = client.with_prefix("kvtwist-evictable:")
+                async with kv.lock("a"):
                     pass
-            self.assertRaisesRegex(ValueError, "evict", kv.election(name).leader)
-        self.assertEqual(self.keys(), [])
+
+        def blocking():
+            self.kv.with_prefix("kvtwist-evictable:").queue("a").put("")
+            self.kv.close()  # which waits for the log
+
+        for use in (lambda: asyncio.run(with_asyncio()), blocking):
+            self.patch(arguments, "_warned", set())
+            with unittest.TestCase().assertLogs("kvtwist") as logs:
+                use()
+            self.assertRegex("\n".join(logs.output), "WARNING.*kvtwist-evictable:a.* can vanish")
 
 
 class WarningTests(DurableCase):
@@ -123,7 +122,9 @@ class WarningTests(DurableCase):
         self.lines = []
 
     def start_cluster(self):
-        super().setUp()
+        self.cluster = DurableCluster(self.size, self.partitions)
+        self.cluster.limits = LIMITS
+        self.found()
 
     def check(self, client):
         client._kv.links.log.report = lambda subject, news: (
@@ -141,7 +142,7 @@ class WarningTests(DurableCase):
         for _ in range(2):
             self.result(self.check(self.client))
         (line,) = self.lines
-        self.assertIn(f"{leader.name} evicts nothing", line)
+        self.assertRegex(line, f"{leader.name} evicts nothing.* --evictable-bytes-max")
 
     def test_an_outage_only_delays_the_check(self):
         self.old.update(each.name for each in self.result(self.client.topology()).members)
@@ -173,6 +174,7 @@ class CertificateTests(WarningTests):
 
     def start_cluster(self):
         self.cluster = DurableCluster(self.size, self.partitions)
+        self.cluster.limits = LIMITS
         self.cluster.certificates = certificates = Certificates()
         self.cluster.found()
         principal = Principal(Kind.CLIENT, "shop", (), (b"kvtwist-evictable:django:",))

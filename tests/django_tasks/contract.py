@@ -503,8 +503,6 @@ def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
         ({"OPTIONS": {"unknown_task_seconds": -1}}, "at least 0"),
         ({"OPTIONS": {"on_commit": "yes"}}, "on_commit is True or False"),
         ({"OPTIONS": {"jitter": -1}}, "jitter"),
-        ({"OPTIONS": {"prefix": "kvtwist-evictable:"}}, "nodes evict"),
-        ({"OPTIONS": {"prefix": "kvtwist-"}, "QUEUES": ["a", "evictable:a"]}, "nodes evict"),
         ({"OPTIONS": []}, "expected a dictionary"),
         ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
         ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),

@@ -70,7 +70,11 @@ class WagtailTests(RootCase):
             for number, disk in enumerate(disks, 1):
                 (site.cluster.directory / f"node-{number}.kvtwist").symlink_to(disk)
             (site.cluster.directory / "cached_urls.py").write_text(CACHED_URLS)
-            site.start(cache_options={"EVICTABLE": True}, settings='ROOT_URLCONF = "cached_urls"')
+            site.start(
+                [f"--evictable-bytes-max={DISK_BYTES // 8}"],
+                cache_options={"EVICTABLE": True},
+                settings='ROOT_URLCONF = "cached_urls"',
+            )
             with ThreadPoolExecutor(1) as threads:
                 crawler = threads.submit(crawl, site)
                 editor = self.rename_and_search(site)

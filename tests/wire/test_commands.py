@@ -299,7 +299,7 @@ class CommandTests(SynchronousTestCase):
                     "disk_unknown?", "is_overloaded?", "starved?", "expiring_certificates?",
                     "is_disk_overloaded?", "slow_record_us?", "spread_bytes?", "flapping?",
                     "open_read_ms?", "slow_links?", "evictable_bytes_max?", "evictable_bytes?",
-                    "evicted_keys?", "evicted_oversized_keys?",
+                    "evicted_keys?", "evicted_oversized_keys?", "has_seen_evictable_keys?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],

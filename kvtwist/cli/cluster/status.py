@@ -61,7 +61,7 @@ async def status(
     if not printer.as_json:
         eviction = eviction_of(partition_map, survey.by_name())
         is_shown = eviction.is_in_use
-        if not is_shown and eviction.not_evicting and is_usable:
+        if is_shown is None and is_usable:
             is_shown = await _finds_evictable_key(client)
         notes = [*survey.notes(verdicts), *(eviction.lines() if is_shown else ())]
         columns_max = printer.columns_max
@@ -71,7 +71,7 @@ async def status(
 
 
 async def _finds_evictable_key(client: Client) -> bool:
-    """Look for one such key, because members that never evict do not report them."""
+    """Look for one such key, because gateways and nodes of 0.10.0 do not report them."""
     try:
         scan = client.with_timeout(LOOK_SECONDS).scan(EVICTABLE_PREFIX, limit=1, keys_only=True)
         return bool([each async for each in scan])

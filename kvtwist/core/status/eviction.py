@@ -14,22 +14,20 @@ _Answers: TypeAlias = Mapping[str, Mapping[str, Any]]
 class Eviction(NamedTuple):
     """The sums over the members that answer. The fields are those of the JSON object.
 
+    :ivar is_in_use: whether a member has seen evictable keys; ``None`` if none has, but some do not
+        look for them.
     :ivar bytes_max: the largest bound of any member; ``None`` if no member evicts.
-    :ivar not_evicting: the members that never evict.
+    :ivar not_evicting: the members that evict nothing.
     :ivar notes: what matters to a cluster with evictable keys, in sentences.
     """
 
+    is_in_use: bool | None
     bytes_max: int | None
     size_bytes: int
     evicted_keys: int
     oversized_keys: int
     not_evicting: list[str]
     notes: list[str]
-
-    @property
-    def is_in_use(self) -> bool:
-        """Whether a member has seen evictable keys. `not_evicting` members do not look."""
-        return bool(self.size_bytes or self.evicted_keys)
 
     def lines(self) -> Iterator[str]:
         if self.bytes_max is not None:
@@ -44,14 +42,18 @@ def eviction_of(partition_map: PartitionMap, answers: _Answers) -> Eviction:
         name: each for name, each in answers.items() if each.get("evictable_bytes_max") is not None
     }
     others = sorted(answers.keys() - evicting.keys())
+    unable = [name for name in others if answers[name].get("has_seen_evictable_keys") is None]
+    signs = "evictable_bytes", "evicted_keys", "has_seen_evictable_keys"
+    is_seen = any(_total(answers, each) for each in signs)
     return Eviction(
+        None if unable and not is_seen else is_seen,
         max((each["evictable_bytes_max"] for each in evicting.values()), default=None),
         _total(evicting, "evictable_bytes"),
         _total(evicting, "evicted_keys"),
         _total(evicting, "evicted_oversized_keys"),
         others,
         [
-            *_not_evicting_notes(others, partition_map.engine),
+            *_not_evicting_notes(others, unable, partition_map.engine),
             *_bound_notes(evicting),
             *_oversized_notes(evicting, partition_map.settings.partitions),
         ],
@@ -62,13 +64,15 @@ def _total(answers: _Answers, field: str) -> int:
     return sum(each.get(field) or 0 for each in answers.values())
 
 
-def _not_evicting_notes(members: list[str], engine: str) -> Iterator[str]:
+def _not_evicting_notes(members: list[str], unable: list[str], engine: str) -> Iterator[str]:
+    """:param unable: those of *members* that do not have the option."""
     if engine:
         yield f"a gateway evicts nothing, so evictable keys can fill {engine}: give them short TTLs"
     elif members:
+        upgrade = f"upgrade {names(unable)} to 0.11.0 or later, and " if unable else ""
         yield (
-            f"nothing is evicted in the partitions led by {names(members)}: upgrade to a release "
-            "from 0.11.0 on"
+            f"nothing is evicted in the partitions led by {names(members)}, so evictable keys can "
+            f"take all the room: {upgrade}give all nodes the same --evictable-bytes-max"
         )
 
 

@@ -545,7 +545,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         "conflicts": [each.text for each in status.conflicts()],
         "in_doubt": [each._asdict() for each in status.doubts()],
         "cannot_catch_up": cannot_catch_up(verdicts),
-        **({"eviction": eviction._asdict()} if eviction.is_in_use or eviction.not_evicting else {}),
+        **({"eviction": eviction._asdict()} if eviction.is_in_use is not False else {}),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
         "notes": status.notes(verdicts),
         "meta": None if (meta := status.verdict_of_meta()) is None else partition_object(meta),

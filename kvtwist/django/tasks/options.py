@@ -13,7 +13,6 @@ from django.core.exceptions import ImproperlyConfigured
 from kvtwist.api.operations import Duration, checked_seconds
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
-from kvtwist.recipes.arguments import check_not_evictable
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
 from kvtwist.recipes.queues.model.policy import checked_delay
 from kvtwist.recipes.queues.queue import checked_queue
@@ -66,8 +65,6 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
             options.strict_attempts,
             options.jitter,
         )
-        for name in names or ("default",):
-            check_not_evictable("queue", options.prefix.encode(), name.encode())
         if not checked_delay(options.result_ttl_seconds, "result_ttl_seconds"):
             raise ValueError(f"result_ttl_seconds is more than 0, not {options.result_ttl_seconds}")
     return options._replace(backoff=policy.pauses_seconds or None, unknown_task_seconds=seconds)

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvtwist.core.cluster.groups import META
-from kvtwist.core.eviction import DEFAULT_BYTES, EVICTABLE_PREFIX, Stored
+from kvtwist.core.eviction import EVICTABLE_PREFIX, Stored
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import NO_SESSION, Logged, SinglePut, Write
@@ -19,6 +19,7 @@ from kvtwist.core.state.operations import Delete, Increment, Operation, Put, Ver
 from kvtwist.core.state.steps import Begin, Commit, Prepare
 from kvtwist.errors import KvtwistError
 from kvtwist.node.eviction.evictor import PREFIX_END, Evictor
+from kvtwist.node.eviction.unbounded import Unbounded
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.storage.engine import Engine
@@ -32,19 +33,19 @@ PAGE_BYTES: Final = 1 << 20
 """The reactor waits while a page is read, because RocksDB's iterators hold the GIL."""
 FILES_FACTOR: Final = 4
 """The files of a small cache can be so much larger than its bound."""
-DISK_PART: Final = 1 / 8
-"""The default bound takes at most so much of the disk."""
 
 _log = Logger(namespace="kvtwist.node")
 
 
 def durable_evictor(
     reactor: Any, host: ReplicaHost, partitions: RaftPartitions, store: Store, bytes_max: int
-) -> Evictor:
+) -> Evictor | Unbounded:
     """Make the evictor of *host*, and let it see each write before it is proposed.
 
-    :param bytes_max: 0 for the default.
+    :param bytes_max: 0 evicts nothing.
     """
+    if not bytes_max:
+        return Unbounded(host.history)
 
     def before_write(group: int, command: Logged) -> KvtwistError | None:
         if group == META:
@@ -57,14 +58,13 @@ def durable_evictor(
                 return error
         return None
 
-    default_bytes = min(DEFAULT_BYTES, int(DISK_PART * store.space.capacity_bytes) or DEFAULT_BYTES)
     if 0 < store.space.capacity_bytes < FILES_FACTOR * bytes_max:
         _log.warn(
             f"--evictable-bytes-max is over 1/{FILES_FACTOR} of the disk, so the evictable keys "
             "may still fill it"
         )
     led = _Replicas(host, partitions, store)
-    evictor = Evictor(reactor, led, host.history, bytes_max or default_bytes, RECORD_BYTES)
+    evictor = Evictor(reactor, led, host.history, bytes_max, RECORD_BYTES)
     host.before_write, host.on_second = before_write, evictor.tick
     return evictor
 

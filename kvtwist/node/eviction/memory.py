@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from kvtwist.core.eviction import DEFAULT_BYTES, Stored
+from kvtwist.core.eviction import Stored
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.machine import StateMachine
@@ -15,24 +15,22 @@ from kvtwist.core.state.operations import Delete, VersionCondition
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.eviction.evictor import PREFIX_END, Evictor
+from kvtwist.node.eviction.unbounded import Unbounded
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import GENERATION, RECORD_BYTES, MemoryPartitions
-
-MEMORY_PART: Final = 1 / 4
-"""The default bound takes at most so much of ``data_bytes_max``."""
 
 
 def memory_evictor(
     reactor: Any, partitions: MemoryPartitions, count: int, limits: Limits
-) -> Evictor:
+) -> Evictor | Unbounded:
     """:raises ConfigurationError: when the bound leaves no memory for other keys."""
-    if limits.evictable_bytes_max >= max(1, limits.data_bytes_max):
+    if not (bytes_max := limits.evictable_bytes_max):
+        return Unbounded(partitions.history)
+    if bytes_max >= limits.data_bytes_max:
         raise ConfigurationError(
-            f"evictable_bytes_max={limits.evictable_bytes_max} does not work: with --memory, it "
+            f"evictable_bytes_max={bytes_max} does not work: with --memory, it "
             f"must be under data_bytes_max={limits.data_bytes_max}"
         )
-    default_bytes = min(DEFAULT_BYTES, int(MEMORY_PART * limits.data_bytes_max))
-    bytes_max = limits.evictable_bytes_max or default_bytes
     owned = _Owned(reactor, partitions, count)
     return Evictor(reactor, owned, partitions.history, bytes_max, RECORD_BYTES)
 

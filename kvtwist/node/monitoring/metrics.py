@@ -16,7 +16,7 @@ from twisted.internet.task import LoopingCall
 from kvtwist import __version__, is_compiled
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.events import Event
-from kvtwist.core.eviction import EvictionFigures
+from kvtwist.core.eviction import EvictionFigures, NoBound
 from kvtwist.core.raft import Cause
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.core.status.metrics import COUNTER, GAUGE, HISTOGRAM, Labels, Metric, counter, gauge
@@ -73,7 +73,7 @@ class NodeMetrics:
         server: Server,
         events: NodeEvents,
         figures: Callable[[], PartitionFigures],
-        eviction: Callable[[], EvictionFigures | None],
+        eviction: Callable[[], EvictionFigures | NoBound | None],
         trouble: Callable[[], str],
         started_ms: int,
         wall_seconds: Callable[[], float],
@@ -188,7 +188,7 @@ class NodeMetrics:
         yield counter("kvtwist_synced_entries_total", meaning, self._synced)
 
     def _eviction_metrics(self) -> Iterator[Metric]:
-        if (now := self._eviction()) is None:
+        if not isinstance(now := self._eviction(), EvictionFigures):
             return
         meaning = "The bound for the evictable keys of the whole cluster, as this node applies it."
         yield gauge("kvtwist_evictable_max_bytes", meaning, now.bytes_max)

@@ -9,7 +9,7 @@ from twisted.protocols import amp
 
 from kvtwist import __version__
 from kvtwist.core.events import FOR_ADMINS
-from kvtwist.core.eviction import EvictionFigures
+from kvtwist.core.eviction import EvictionFigures, NoBound
 from kvtwist.core.rights import Kind
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
@@ -39,7 +39,7 @@ class Reports(NamedTuple):
     :ivar is_switch_stuck: whether a switch of the layout does not end.
     :ivar why_behind: why the node has not caught up; or empty.
     :ivar copying: the members that it knows to lack a snapshot, by group.
-    :ivar eviction: ``None`` if the node never evicts.
+    :ivar eviction: ``None`` at a gateway, which cannot evict.
     """
 
     status: Callable[[], Arguments]
@@ -52,7 +52,7 @@ class Reports(NamedTuple):
     is_switch_stuck: Callable[[], bool] = bool
     why_behind: Callable[[], str] = str
     copying: Callable[[], dict[int, set[str]]] = dict
-    eviction: Callable[[], EvictionFigures | None] = lambda: None
+    eviction: Callable[[], EvictionFigures | NoBound | None] = lambda: None
 
 
 class StatusResponders:
@@ -153,6 +153,8 @@ class StatusResponders:
     def _eviction_fields(self) -> Arguments:
         if (figures := self._reports.eviction()) is None:
             return {}
+        if isinstance(figures, NoBound):
+            return {"has_seen_evictable_keys": figures.has_seen_keys}
         return {
             "evictable_bytes_max": figures.bytes_max,
             "evictable_bytes": figures.size_bytes,

@@ -21,13 +21,7 @@ from kvtwist.api.operations import (
 from kvtwist.core.text import quoted
 from kvtwist.errors import JobExists
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
-from kvtwist.recipes.arguments import (
-    check_not_evictable,
-    checked_count,
-    checked_lease,
-    checked_wait,
-    helper_prefix,
-)
+from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
 from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.queues import inspection
 from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs, refusing_functions
@@ -79,7 +73,6 @@ class NamedQueue:
     """
 
     def __init__(self, whole: Callable[[], Layout]) -> None:
-        check_not_evictable("queue", b"", whole().name)
         self._whole_now = whole
 
     @property

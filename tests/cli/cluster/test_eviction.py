@@ -96,6 +96,26 @@ class MemberTests(StatusCase):
         )
         self.assertEqual(self.status(True)["bytes_max"], 2 * BOUND)
 
+    def test_members_without_a_bound(self):
+        self.start(0, 0)
+        self.patch(self.client, "with_timeout", None)  # status looks for no key
+        self.assertNotIn("evict", self.status())
+        self.assertIsNone(self.status(True))
+        self.put(b"a", 10)
+        self.assertIn(
+            "nothing is evicted in the partitions led by node-1 and node-2, so evictable keys can "
+            "take all the room: give all nodes the same --evictable-bytes-max\n",
+            self.status(),
+        )
+        found = self.status(True)
+        self.assertEqual((found["is_in_use"], found["bytes_max"]), (True, None))
+        self.assertEqual(self.metrics(), {})
+
+    def test_one_member_without_a_bound(self):
+        self.start(BOUND, 0)
+        self.put(b"a", 10)
+        self.assertIn("nothing is evicted in the partitions led by node-2, so", self.status())
+
     def test_members_without_the_fields(self):
         """So do those of 0.10.0 answer."""
         self.patch(StatusResponders, "_eviction_fields", lambda _: {})
@@ -104,9 +124,7 @@ class MemberTests(StatusCase):
         found = self.status(True)
         self.assertEqual((found["bytes_max"], found["not_evicting"]), (None, ["node-1", "node-2"]))
         self.put(b"a", 10)
-        self.assertIn(
-            "nothing is evicted in the partitions led by node-1 and node-2", self.status()
-        )
+        self.assertRegex(self.status(), "nothing is evicted .*: upgrade node-1 and node-2 to 0.11")
 
 
 class GatewayTests(StatusCase):

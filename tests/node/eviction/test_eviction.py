@@ -205,7 +205,7 @@ class SharedLogTests(DiskTests):
 
 class MemoryTests(Scenes, DurableCase):
     record_bytes = 256
-    limits = Limits(data_bytes_max=4 * BOUND)
+    limits = Limits(data_bytes_max=4 * BOUND, evictable_bytes_max=BOUND)
 
     def setUp(self):
         self.cluster = MemoryCluster(self.size, self.limits, self.partitions)
@@ -217,6 +217,8 @@ class MemoryTests(Scenes, DurableCase):
 
 
 class FailingScanTests(DurableCase):
+    size, limits, setUp = 1, Scenes.limits, Scenes.setUp
+
     def test_a_scan_that_fails_at_once_is_repeated_only_later(self):
         """As at a node that leads, but is still starting. Only its reactor can end that state."""
 
@@ -248,8 +250,17 @@ class OptionTests(SynchronousTestCase):
 
 
 class DefaultTests(DurableCase):
-    capacity_bytes = 800 << 20
+    def test_nothing_is_evicted(self):
+        """Programs of 0.10.0 may have chosen the prefix for keys that must stay."""
+        cluster = MemoryCluster(1, Limits(data_bytes_max=BOUND), self.partitions)
+        cluster.found()
+        client, keys = cluster.client(), keys_of(PREFIX, range(150))
+        cluster.network.result_of(client.put_many(dict.fromkeys(keys, PAGE)))
+        cluster.network.run(5)
+        self.assertEqual(cluster.network.result_of(client.count(PREFIX)), len(keys))
 
-    def test_a_small_disk_has_a_small_bound(self):
+    def test_a_node_with_a_disk_has_no_bound(self):
+        self.result(self.client.put(f"{PREFIX}key", PAGE))
         status = self.result(self.client.status(self.cluster.addresses[0]))
-        self.assertEqual(status["evictable_bytes_max"], 100 << 20)
+        self.assertIsNone(status["evictable_bytes_max"])
+        self.assertTrue(status["has_seen_evictable_keys"])
