@@ -1,13 +1,19 @@
 """Writes that have waited for most of their time must not make the next ones wait as long."""
 
-from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
-from tests.cluster import ip_of
+from kvtwist.errors import ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
+from kvtwist.kv.sending.retries import GRACE_SECONDS
+from kvtwist.kv.sending.sessions import WriteAttempts
+from tests.cluster import MemoryCluster, ip_of
 from tests.recipes.case import RecipeCase, simulated
 
 ROUND_TRIP_SECONDS = 0.42
 
 
-class DistantClientTests(RecipeCase):
+def outcome_of(call):
+    return call.addCallbacks(type, lambda failure: failure.type)
+
+
+class DistantCase(RecipeCase):
     def setUp(self):
         super().setUp()
         self.network, self.ip = self.cluster.network, self.hosts[self.kv]
@@ -19,6 +25,26 @@ class DistantClientTests(RecipeCase):
         )
         self.failed_at = []
 
+    async def abandon(self):
+        """Leave a write of the key ``k`` with an unknown outcome, which needs an abort.
+
+        It does while an earlier write of its session is open, and so holds the mark back.
+        """
+        await self.kv.increment("k")
+        for each in self.kv._kv.runner.sessions.by_partition:
+            if each.session is not None:
+                each.session.try_reserve_seq()
+        with self.assertRaises(OutcomeUnknown):
+            await self.kv.with_timeout(0.1).increment("k")
+
+    async def put_within(self, seconds):
+        """Return whether the put is applied, and the type of its result."""
+        outcome = await outcome_of(self.kv.with_timeout(seconds).put("k", "new"))
+        await self.sleep(1)
+        return await self.contents() == {"k": "new"}, outcome
+
+
+class DistantClientTests(DistantCase):
     async def repeat(self, call, seconds, pause_seconds):
         """Return the calls."""
 
@@ -47,52 +73,80 @@ class DistantClientTests(RecipeCase):
             await each
         self.assertEqual([each - deadline for each in self.failed_at if each > deadline], [])
 
-    async def put_within(self, seconds):
-        """Return whether the put is applied, and the type of its result."""
-        result = (
-            await self.kv.with_timeout(seconds).put("k", "new").addErrback(lambda it: [it.value])
-        )
-        await self.sleep(1)
-        is_applied = await self.contents() == {"k": "new"}
-        return is_applied, type(result[0] if isinstance(result, list) else result)
+    @simulated
+    async def test_a_put_is_sent_although_its_session_has_taken_too_long(self):
+        await self.kv.get("k")
+        self.assertEqual(await self.put_within(0.7), (True, OutcomeUnknown))
 
     @simulated
-    async def test_a_put_is_not_sent_if_its_session_has_taken_too_long(self):
-        await self.kv.get("k")
+    async def test_one_abandoned_write_does_not_fail_all_later_ones(self):
+        await self.abandon()
+        results = [await outcome_of(self.kv.with_timeout(0.7).put("k", "new")) for _ in range(4)]
+        self.assertEqual(results, [Unavailable, int, int, int])
+
+    @simulated
+    async def test_a_put_is_not_sent_if_an_abort_has_taken_too_long(self):
+        await self.abandon()
         self.assertEqual(await self.put_within(0.7), (False, Unavailable))
 
     @simulated
     async def test_a_put_is_sent_if_its_answer_can_come_in_time(self):
-        await self.kv.get("k")
+        await self.abandon()
         self.assertEqual(await self.put_within(0.8), (True, int))
 
     @simulated
-    async def test_a_put_that_has_not_waited_is_always_sent(self):
-        await self.kv.put("k", "old")
-        self.assertEqual(await self.put_within(0.1), (True, OutcomeUnknown))
+    async def test_a_late_retry_is_sent_if_the_write_may_be_done(self):
+        await self.abandon()
+        began, sent = self.now, []
+        note_attempt = WriteAttempts.note_attempt
+
+        def noted(attempts, command, arguments):
+            sent.append(self.now - began)
+            note_attempt(attempts, command, arguments)
+
+        self.patch(WriteAttempts, "note_attempt", noted)
+        put = outcome_of(self.kv.with_timeout(2).put("k", "new"))
+        await self.sleep(0.5)
+        with self.cut_off(self.kv):
+            self.assertEqual(await put, OutcomeUnknown)
+        self.assertGreater(sent[-1] + ROUND_TRIP_SECONDS - GRACE_SECONDS, 2)
 
     @simulated
     async def test_a_late_release_is_sent(self):
+        await self.abandon()
         version = await self.other.put("k", "held")
-        await self.kv.get("k")
         with self.assertRaises(OutcomeUnknown):
             await self.kv.with_timeout(0.7).delete("k", version=version)
         self.assertEqual(await self.contents(), {})
 
-    async def assert_errback_passes_no_waiting_write(self, opener_seconds, seconds):
-        await self.kv.get("k")
-        self.kv.with_timeout(opener_seconds).put("{k}opener", "").addErrback(lambda _: None)
-        late = self.kv.with_timeout(seconds).put("{k}late", "")
+    @simulated
+    async def test_the_errback_of_a_late_write_keeps_the_order(self):
+        await self.abandon()
+        late = self.kv.with_timeout(0.7).put("k", "late")
         late.addErrback(lambda _: self.kv.put("k", "second"))
         self.kv.put("k", "first")
         await self.sleep(3)
         self.assertEqual(await self.contents(), {"k": "second"})
 
     @simulated
-    async def test_the_errback_of_a_late_write_keeps_the_order(self):
-        await self.assert_errback_passes_no_waiting_write(0.6, 0.7)
-
-    @simulated
     async def test_the_errback_of_a_write_without_time_keeps_the_order(self):
         """The session arrives just after the deadline."""
-        await self.assert_errback_passes_no_waiting_write(0.39, 0.4)
+        await self.kv.get("k")
+        self.kv.with_timeout(0.39).put("{k}opener", "").addErrback(lambda _: None)
+        late = self.kv.with_timeout(0.4).put("{k}late", "")
+        late.addErrback(lambda _: self.kv.put("k", "second"))
+        self.kv.put("k", "first")
+        await self.sleep(3)
+        self.assertEqual(await self.contents(), {"k": "second"})
+
+
+class MemoryTests(DistantCase):
+    def found(self):
+        self.cluster = MemoryCluster(1, partitions=self.partitions)
+        self.cluster.found()
+        self.client = self.cluster.client()
+
+    @simulated
+    async def test_a_late_put_without_a_session_is_sent(self):
+        await self.abandon()
+        self.assertEqual(await self.put_within(0.7), (True, NoAnswer))
