@@ -57,9 +57,9 @@ async def warn_unless_evicting(client: Client) -> None:
                     state.log.report(
                         "the cache",
                         f"has the option EVICTABLE, but {leader.name} evicts nothing, so the cache"
-                        " can fill the disks. Start all nodes with --evictable-bytes-max, as in"
-                        " 256MiB. Gateways and nodes before 0.11.0 lack that option: there, give"
-                        " each entry a timeout",
+                        " can fill the disks. Start all nodes with a bound, such as"
+                        " --evictable-bytes-max=256MiB. On gateways and on nodes before 0.11.0,"
+                        " which lack that option, give each entry a timeout",
                     )
             return
         await state.pause(RETRY_SECONDS)

@@ -117,10 +117,10 @@ def leased(
         )
     if kv.links is not lease._kv.links:
         raise ValueError("the lease belongs to another client, or to the parent of this process")
-    for each in many_keys if key is None else (key,):
-        warn_if_evictable(kv, "leased key", checked_bytes("key", each))
     if lease._why_over:
         return fail(_loss(lease._why_over))
+    for each in many_keys if key is None else (key,):
+        warn_if_evictable(kv, "leased key", checked_bytes("key", each))
     began = kv.seconds()
 
     def written(result: Any) -> Any:

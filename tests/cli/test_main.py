@@ -401,6 +401,7 @@ class UsageTests(CommandLineTestCase):
         """Impossible settings are reported once, and no node starts."""
         self.assert_usage_error("local", "--partitions=3", says="power of two")
         self.assert_usage_error("local", "--replicas=99", says="1 to 64")
+        self.assert_usage_error("local", "--evictable-bytes-max=256", says="Write a unit")
 
     def test_says_where_help_is(self) -> None:
         """Each usage error names the command that shows the help."""
@@ -629,12 +630,14 @@ class PassedOnTests(CommandLineTestCase):
         self.patch(local, "run_local", run_local)
         self.assertEqual(self.kvcli("local"), (0, "", ""))
         options = ("--port=65531", "--memory", "--verbose", "--fresh", "--http=0")
+        options += ("--evictable-bytes-max=1MiB",)
         self.assertEqual(
             self.kvcli("local", "5", *options, "--replicas=5", "--partitions=16"), (0, "", "")
         )
         self.assertEqual(self.kvcli("local", "--redis"), (0, "", ""))
         flags = ("in_memory", "is_fresh", "verbose")
         usual, others = ({"groups": None, **dict.fromkeys(flags, each)} for each in (False, True))
+        usual["evictable_bytes_max"], others["evictable_bytes_max"] = 0, 1 << 20
         given = {"replicas": 5, "partitions": 16}
         expected = [
             mock.call(None, 8001, {}, mock.ANY, page_port=8101, proxies={}, **usual),

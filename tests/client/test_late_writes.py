@@ -1,8 +1,10 @@
 """Writes that have waited for most of their time must not make the next ones wait as long."""
 
 from kvtwist.errors import ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
+from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import GRACE_SECONDS
 from kvtwist.kv.sending.sessions import WriteAttempts
+from kvtwist.wire.connection.timeouts import TICK_SECONDS
 from tests.cluster import MemoryCluster, ip_of
 from tests.recipes.case import RecipeCase, simulated
 
@@ -76,23 +78,24 @@ class DistantClientTests(DistantCase):
     @simulated
     async def test_a_put_is_sent_although_its_session_has_taken_too_long(self):
         await self.kv.get("k")
-        self.assertEqual(await self.put_within(0.7), (True, OutcomeUnknown))
+        self.assertEqual(await self.put_within(0.65), (True, OutcomeUnknown))
 
     @simulated
     async def test_one_abandoned_write_does_not_fail_all_later_ones(self):
         await self.abandon()
-        results = [await outcome_of(self.kv.with_timeout(0.7).put("k", "new")) for _ in range(4)]
+        results = [await outcome_of(self.kv.with_timeout(0.65).put("k", "new")) for _ in range(4)]
         self.assertEqual(results, [Unavailable, int, int, int])
 
     @simulated
     async def test_a_put_is_not_sent_if_an_abort_has_taken_too_long(self):
         await self.abandon()
-        self.assertEqual(await self.put_within(0.7), (False, Unavailable))
+        self.assertEqual(await self.put_within(0.65), (False, Unavailable))
 
     @simulated
     async def test_a_put_is_sent_if_its_answer_can_come_in_time(self):
+        """It comes after the deadline and its grace, but before the next tick of the timeouts."""
         await self.abandon()
-        self.assertEqual(await self.put_within(0.8), (True, int))
+        self.assertEqual(await self.put_within(0.73), (True, int))
 
     @simulated
     async def test_a_late_retry_is_sent_if_the_write_may_be_done(self):
@@ -109,20 +112,20 @@ class DistantClientTests(DistantCase):
         await self.sleep(0.5)
         with self.cut_off(self.kv):
             self.assertEqual(await put, OutcomeUnknown)
-        self.assertGreater(sent[-1] + ROUND_TRIP_SECONDS - GRACE_SECONDS, 2)
+        self.assertGreater(sent[-1] + ROUND_TRIP_SECONDS - GRACE_SECONDS - TICK_SECONDS, 2)
 
     @simulated
     async def test_a_late_release_is_sent(self):
         await self.abandon()
         version = await self.other.put("k", "held")
         with self.assertRaises(OutcomeUnknown):
-            await self.kv.with_timeout(0.7).delete("k", version=version)
+            await self.kv.with_timeout(0.65).delete("k", version=version)
         self.assertEqual(await self.contents(), {})
 
     @simulated
     async def test_the_errback_of_a_late_write_keeps_the_order(self):
         await self.abandon()
-        late = self.kv.with_timeout(0.7).put("k", "late")
+        late = self.kv.with_timeout(0.65).put("k", "late")
         late.addErrback(lambda _: self.kv.put("k", "second"))
         self.kv.put("k", "first")
         await self.sleep(3)
@@ -140,6 +143,50 @@ class DistantClientTests(DistantCase):
         self.assertEqual(await self.contents(), {"k": "second"})
 
 
+class LeaderGuessTests(DistantCase):
+    size = 3
+
+    @property
+    def partition(self):
+        return self.kv._kv.runner.leaders.locate(b"k")
+
+    async def keeps_the_guess(self, seconds):
+        leader = self.partition.route
+        with self.assertRaises(OutcomeUnknown):
+            await self.kv.with_timeout(seconds).put("k", "new")
+        return self.partition.route is leader
+
+    async def connect(self):
+        for _ in range(3):
+            await self.kv.get("k")
+            await self.sleep(2)
+
+    @simulated
+    async def test_an_attempt_that_its_session_has_cut_short_blames_no_node(self):
+        await self.connect()
+        self.assertTrue(await self.keeps_the_guess(0.6))
+
+    @simulated
+    async def test_an_attempt_with_the_whole_timeout_does(self):
+        await self.connect()
+        await self.kv.put("k", "old")
+        self.assertFalse(await self.keeps_the_guess(0.2))
+
+    @simulated
+    async def test_an_attempt_that_leaves_time_for_another_does(self):
+        """The first attempt's own timeout is under this round trip."""
+        await self.connect()
+        leader = self.partition.route
+        self.patch(leader.link, "idle_round_trip", lambda: 0.8)
+        lessons = []
+        self.patch(self.kv._kv.runner.leaders, "learn", lambda *each: lessons.append(each))
+        get = outcome_of(self.kv.get("k"))
+        (request,) = [each for each in leader.link.calls() if isinstance(each, Request)]
+        self.kv._kv.runner.failed(request, NoAnswer("no answer"))
+        self.assertEqual(len(lessons), 1)
+        await get
+
+
 class MemoryTests(DistantCase):
     def found(self):
         self.cluster = MemoryCluster(1, partitions=self.partitions)
@@ -149,4 +196,4 @@ class MemoryTests(DistantCase):
     @simulated
     async def test_a_late_put_without_a_session_is_sent(self):
         await self.abandon()
-        self.assertEqual(await self.put_within(0.7), (True, NoAnswer))
+        self.assertEqual(await self.put_within(0.65), (True, NoAnswer))

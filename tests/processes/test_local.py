@@ -80,6 +80,12 @@ class LocalTests(SynchronousTestCase):
         self.stop(local, signal.SIGINT)
         self.assertRaises(ConnectionRefusedError, connection.connect)
 
+    def test_a_bound_reaches_the_nodes(self) -> None:
+        local = self.local("--memory", "--evictable-bytes-max=1MiB", nodes=1)
+        local.wait_for("1 node is ready")
+        status = json.loads(self.processes.kvcli("status", "--json", peers=self.peers).stdout)
+        self.assertEqual(status["nodes"][0]["evictable_bytes_max"], 1 << 20)
+
     def test_options_of_another_node(self) -> None:
         """They are in the environment, and do not reach these nodes."""
         command = ("env", "KVNODE_CONFIG=absent", *KVCLI, "local", "2", f"--port={self.port}")

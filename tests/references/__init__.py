@@ -10,7 +10,7 @@ from __future__ import annotations
 import ast
 import re
 import shutil
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any
 from unittest.mock import Mock
 
@@ -204,9 +204,10 @@ def http_paths():
 
 
 def metrics():
-    """As a node with a disk, a certificate, another member and a client serves them."""
+    """As a node with a disk, a bound, a certificate, another member and a client serves them."""
     cluster = DurableCluster(2, 4)
     cluster.certificates = Certificates()
+    cluster.limits = replace(cluster.limits, evictable_bytes_max=1 << 20)
     for number in (1, 2):
         cluster.start_node(number, http=Address(ip_of(number), HTTP_PORT))
     cluster.run(8.0)

@@ -301,6 +301,12 @@ def _dashboard_port(
     type=click.Choice(LAYOUTS),
     help='The Raft groups of a new cluster: see "kvcli cluster set".  [default: each]',
 )
+@click.option(
+    "--evictable-bytes-max",
+    type=size_between(0, 1 << 50),
+    default=0,
+    help="The bound for keys under kvtwist-evictable:, as in 256MiB.  [default: none]",
+)
 @click.option("--verbose", is_flag=True, help="Show the nodes' logs.")
 @click.pass_obj
 def local(
@@ -317,6 +323,7 @@ def local(
     replicas: int | None,
     partitions: int | None,
     groups: str | None,
+    evictable_bytes_max: int,
     verbose: bool,
 ) -> None:
     """Start a cluster of N nodes here, in the foreground.
@@ -333,6 +340,7 @@ def local(
     from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, ClusterSettings
     from kvtwist.errors import ConfigurationError
     from kvtwist.http.config import DEFAULT_PORT as HTTP_PORT
+    from kvtwist.node.limits import Limits
     from kvtwist.redis.config import DEFAULT_PORT as REDIS_PORT
 
     if nodes is not None and port + nodes - 1 > 65535:
@@ -348,6 +356,7 @@ def local(
     try:
         # Check the settings here, so that the error appears once and not for each node.
         ClusterSettings(partitions or PARTITIONS_DEFAULT, replicas or REPLICAS_DEFAULT)
+        Limits(evictable_bytes_max=evictable_bytes_max)
         run_local(
             nodes,
             port,
@@ -356,6 +365,7 @@ def local(
             page_port=min(port + 100, 65535) if page_port is None else page_port,
             proxies=proxies,
             groups=groups,
+            evictable_bytes_max=evictable_bytes_max,
             in_memory=memory,
             is_fresh=fresh,
             verbose=verbose,
