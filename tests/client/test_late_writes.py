@@ -167,6 +167,12 @@ class LeaderGuessTests(DistantCase):
         self.assertTrue(await self.keeps_the_guess(0.6))
 
     @simulated
+    async def test_a_last_attempt_with_more_than_a_round_trip_does(self):
+        await self.connect()
+        self.patch(self.partition.route.link, "idle_round_trip", lambda: 0.01)
+        self.assertFalse(await self.keeps_the_guess(0.6))
+
+    @simulated
     async def test_an_attempt_with_the_whole_timeout_does(self):
         await self.connect()
         await self.kv.put("k", "old")
