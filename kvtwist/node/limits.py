@@ -117,6 +117,14 @@ class Limits:
                 f"{box_bytes_max} bytes (see box_bytes_max, value_bytes_max)"
             )
 
+    def check_for_memory(self) -> None:
+        """Refuse a bound that leaves a ``--memory`` node no room for other keys."""
+        if self.evictable_bytes_max >= max(1, self.data_bytes_max):
+            raise ConfigurationError(
+                f"evictable_bytes_max={self.evictable_bytes_max} does not work: with --memory, it "
+                f"must be under data_bytes_max={self.data_bytes_max}"
+            )
+
     def for_files_max(self, files_max: int) -> Limits:
         """The same limits for a process that may open *files_max* files; negative means no limit.
 

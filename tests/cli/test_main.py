@@ -402,6 +402,7 @@ class UsageTests(CommandLineTestCase):
         self.assert_usage_error("local", "--partitions=3", says="power of two")
         self.assert_usage_error("local", "--replicas=99", says="1 to 64")
         self.assert_usage_error("local", "--evictable-bytes-max=256", says="Write a unit")
+        self.assert_usage_error("local", "--memory", "--evictable-bytes-max=1GiB", says="be under")
 
     def test_says_where_help_is(self) -> None:
         """Each usage error names the command that shows the help."""

@@ -2,7 +2,7 @@
 
 from kvtwist.errors import ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
 from kvtwist.kv.sending.request import Request
-from kvtwist.kv.sending.retries import GRACE_SECONDS
+from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS
 from kvtwist.kv.sending.sessions import WriteAttempts
 from kvtwist.wire.connection.timeouts import TICK_SECONDS
 from tests.cluster import MemoryCluster, ip_of
@@ -150,47 +150,53 @@ class LeaderGuessTests(DistantCase):
     def partition(self):
         return self.kv._kv.runner.leaders.locate(b"k")
 
-    async def keeps_the_guess(self, seconds):
-        leader = self.partition.route
-        with self.assertRaises(OutcomeUnknown):
-            await self.kv.with_timeout(seconds).put("k", "new")
-        return self.partition.route is leader
-
-    async def connect(self):
+    async def find_the_leader(self):
         for _ in range(3):
             await self.kv.get("k")
             await self.sleep(2)
 
-    @simulated
-    async def test_an_attempt_that_its_session_has_cut_short_blames_no_node(self):
-        await self.connect()
-        self.assertTrue(await self.keeps_the_guess(0.6))
-
-    @simulated
-    async def test_a_last_attempt_with_more_than_a_round_trip_does(self):
-        await self.connect()
-        self.patch(self.partition.route.link, "idle_round_trip", lambda: 0.01)
-        self.assertFalse(await self.keeps_the_guess(0.6))
-
-    @simulated
-    async def test_an_attempt_with_the_whole_timeout_does(self):
-        await self.connect()
-        await self.kv.put("k", "old")
-        self.assertFalse(await self.keeps_the_guess(0.2))
-
-    @simulated
-    async def test_an_attempt_that_leaves_time_for_another_does(self):
-        """The first attempt's own timeout is under this round trip."""
-        await self.connect()
+    async def keeps_the_guess(self):
+        """A release is sent however late it is."""
         leader = self.partition.route
+        with self.assertRaises(OutcomeUnknown):
+            await self.kv.with_timeout(0.6).delete("k", version=1)
+        return self.partition.route is leader
+
+    @simulated
+    async def test_an_attempt_that_an_abort_has_cut_short_blames_no_node(self):
+        await self.abandon()
+        await self.find_the_leader()
+        self.assertTrue(await self.keeps_the_guess())
+
+    @simulated
+    async def test_one_that_had_a_round_trip_does(self):
+        await self.abandon()
+        await self.find_the_leader()
+        self.patch(self.partition.route.link, "idle_round_trip", lambda: 0.01)
+        self.assertFalse(await self.keeps_the_guess())
+
+    @simulated
+    async def test_one_that_another_step_has_cut_short_does(self):
+        """Here it is the opening of the session. Another node may be nearer."""
+        await self.find_the_leader()
+        self.assertFalse(await self.keeps_the_guess())
+
+    @simulated
+    async def test_one_that_leaves_time_for_a_retry_does(self):
+        """The timeout of a first attempt is under this round trip."""
+        await self.abandon()
+        await self.find_the_leader()
+        leader, runner, lessons = self.partition.route, self.kv._kv.runner, []
         self.patch(leader.link, "idle_round_trip", lambda: 0.8)
-        lessons = []
-        self.patch(self.kv._kv.runner.leaders, "learn", lambda *each: lessons.append(each))
-        get = outcome_of(self.kv.get("k"))
+        self.patch(runner.leaders, "learn", lambda *each: lessons.append(each))
+        put = self.kv.put("k", "new")
+        await self.sleep(0.5)
         (request,) = [each for each in leader.link.calls() if isinstance(each, Request)]
-        self.kv._kv.runner.failed(request, NoAnswer("no answer"))
+        self.assertTrue(request.has_waited_for_abort)
+        request.timeout_seconds = ATTEMPT_SECONDS + GRACE_SECONDS
+        runner.failed(request, NoAnswer("no answer"))
         self.assertEqual(len(lessons), 1)
-        await get
+        await put
 
 
 class MemoryTests(DistantCase):

@@ -305,7 +305,7 @@ def _dashboard_port(
     "--evictable-bytes-max",
     type=size_between(0, 1 << 50),
     default=0,
-    help="The bound for keys under kvtwist-evictable:, as in 256MiB.  [default: none]",
+    help="The bound for keys under kvtwist-evictable:, as in 256MiB. Give it at each start.",
 )
 @click.option("--verbose", is_flag=True, help="Show the nodes' logs.")
 @click.pass_obj
@@ -356,7 +356,9 @@ def local(
     try:
         # Check the settings here, so that the error appears once and not for each node.
         ClusterSettings(partitions or PARTITIONS_DEFAULT, replicas or REPLICAS_DEFAULT)
-        Limits(evictable_bytes_max=evictable_bytes_max)
+        limits = Limits(evictable_bytes_max=evictable_bytes_max)
+        if memory:
+            limits.check_for_memory()
         run_local(
             nodes,
             port,

@@ -13,7 +13,6 @@ from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Delete, VersionCondition
 from kvtwist.core.state.scan import ScanRange
-from kvtwist.errors import ConfigurationError
 from kvtwist.node.eviction.evictor import PREFIX_END, Evictor
 from kvtwist.node.eviction.unbounded import Unbounded
 from kvtwist.node.limits import Limits
@@ -26,11 +25,7 @@ def memory_evictor(
     """:raises ConfigurationError: when the bound leaves no memory for other keys."""
     if not (bytes_max := limits.evictable_bytes_max):
         return Unbounded(partitions.history)
-    if bytes_max >= limits.data_bytes_max:
-        raise ConfigurationError(
-            f"evictable_bytes_max={bytes_max} does not work: with --memory, it "
-            f"must be under data_bytes_max={limits.data_bytes_max}"
-        )
+    limits.check_for_memory()
     owned = _Owned(reactor, partitions, count)
     return Evictor(reactor, owned, partitions.history, bytes_max, RECORD_BYTES)
 
