@@ -250,6 +250,21 @@ class SummaryTests(SynchronousTestCase):
             f"The others can be read and written. {need}",
         )
 
+    def test_nodes_that_answer_without_their_replicas(self) -> None:
+        """As when one node has switched the layout, and the others have not yet."""
+        heir = verdict(0, (A, B, C), (), has_leader=False).replicas[0].status
+        seen = judge(0, (A, B, C), {A: heir}, {}, {})
+        members = dict.fromkeys((A, B, C), UP)
+        self.check(
+            summarize([seen], members, 3),
+            "bad",
+            "Nothing can be read or written: node-2 and node-3 lack their replicas.",
+            "These nodes answer. If the layout is switching, that ends within moments.",
+        )
+        mixed = summarize([seen], members | {C: "silent"}, 3)
+        self.assertIn("node-2 lacks its replica and node-3 does not answer", mixed.text)
+        self.assertIn("start these nodes again", mixed.more)
+
     def test_a_full_disk(self) -> None:
         self.check(
             summary([(A, B, C), (C, A, B)], full=[B]),
