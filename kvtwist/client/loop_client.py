@@ -224,4 +224,9 @@ class Batches:
         return batch
 
     async def _one(self) -> list[Item]:
-        return await anext(self._runs, [])
+        # With a default, `anext` crashes some releases of CPython if the iterator raises at once.
+        # It does if a signal handler raises in asyncio's hook for new async generators.
+        try:
+            return await anext(self._runs)
+        except StopAsyncIteration:
+            return []
