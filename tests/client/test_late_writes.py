@@ -87,6 +87,16 @@ class DistantClientTests(DistantCase):
         self.assertEqual(results, [Unavailable, int, int, int])
 
     @simulated
+    async def test_an_abort_runs_while_a_new_session_opens(self):
+        """One after the other, they would leave no time for the put."""
+        await self.kv.increment("k")
+        with self.assertRaises(OutcomeUnknown):
+            await self.kv.with_timeout(0.1).increment("k")
+        for each in self.kv._kv.runner.sessions.by_partition:
+            each.session = None
+        self.assertEqual(await self.put_within(1), (True, int))
+
+    @simulated
     async def test_a_put_is_not_sent_if_an_abort_has_taken_too_long(self):
         await self.abandon()
         self.assertEqual(await self.put_within(0.65), (False, Unavailable))

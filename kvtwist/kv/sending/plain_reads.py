@@ -131,7 +131,7 @@ class PlainRead:
         runner, window = self.runner, self.window
         if runner.links.on_call is not None:
             self.trace.note(1, self.reported_partition(), self.route)
-        window.answered(self.began, self.weight)
+        window.answered(self.began, self.weight, self.route)
         partitions = runner.leaders.partitions
         for number in {*self.numbers}:
             partitions[number].is_doubtful = False

@@ -32,6 +32,8 @@ from typing import Any, Final, Protocol
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.kv.sending.retries import Pace
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.transit import transit_seconds
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
 from kvtwist.wire.request_kinds import BYTES_PER_WEIGHT
 
@@ -63,17 +65,17 @@ RESERVE_SECONDS: Final = 0.5
 """A waiting request with less time left is shed. A larger reserve sheds requests that could
 succeed. A smaller reserve sends more writes that end with an unknown outcome."""
 TIMEOUT_PART: Final = 0.1
-"""None of the three times above exceeds this part of the client's timeout. With a larger part,
-queueing and the reserve use up a short timeout. With a smaller part, jitter shrinks the windows of
-a client with a short timeout."""
+"""None of the three times above exceeds this part of the client's timeout, but see
+`Windows.bounded_base`. With a larger part, queueing and the reserve use up a short timeout. With a
+smaller part, jitter shrinks the windows of a client with a short timeout."""
 SYNCS_PER_WRITE_MAX: Final = 4
 """A write may take so many times as long as a sync: it may wait for an earlier sync, and syncs
 vary. With less, a slow disk shrinks the windows in vain. With more, a slow disk hides an
 overload."""
 DISK_TIMEOUT_PART: Final = 0.5
-"""The time that is allowed for slow disks is at most this part of the client's timeout. With a
-larger part, the windows accept latencies near the timeout. With a smaller part, they shrink for
-slow disks."""
+"""The time that is allowed for slow disks, or for the distance, is at most this part of the
+client's timeout. With a larger part, the windows accept latencies near the timeout. With a smaller
+part, they shrink for slow disks and distant nodes."""
 LATENCIES_TO_ANSWER: Final = 3
 """An answer is expected within so many times the recent latency. A lower factor repeats requests
 that are only slow. A higher factor sheds waiting requests earlier, and leaves a frozen node
@@ -139,6 +141,7 @@ class Window:
         "_sample_seconds",
         "_sampled_at",
         "_start",
+        "_transit_seconds",
         "_usual_seconds",
         "_waiting",
         "_windows",
@@ -162,6 +165,7 @@ class Window:
         self._base_seconds = windows.base_seconds_max
         self._calm_seconds = 0.0  # a faster answer changes nothing
         self._answered_at = self._sampled_at = 0.0
+        self._transit_seconds = 0.0  # of the last attempt that has failed
         # The lower latency of two requests that did not overlap, so one stall does not raise it.
         self._usual_seconds = self._sample_seconds = 0.0
         # By its number: each with its deadline, the middle of its time, and its weight.
@@ -222,13 +226,13 @@ class Window:
         if self._waiting:
             self._drain()
 
-    def answered(self, sent_at: float, weight: int) -> None:
+    def answered(self, sent_at: float, weight: int, route: Route | None = None) -> None:
         """Learn from the latency of an attempt that was sent at *sent_at*, and resize the window.
 
         Answers that show nothing about the load are ignored. The others update the estimates of the
         latency, and end a congestion if they are within the *target*: the lowest latency plus the
         allowed queueing, or the time for slow disks. The window shrinks after an answer well above
-        the target. An answer within the target grows it only if requests wait.
+        the target. An answer within the target grows it only if requests need more places.
 
         In one round trip the limit doubles at most, and halves at most.
         """
@@ -254,7 +258,8 @@ class Window:
             self.latency_seconds = 0.9 * self.latency_seconds + 0.1 * seconds
         if seconds < self._base_seconds:
             self._base_seconds = seconds
-        target_seconds = self._base_seconds + windows.queueing_seconds
+        base_seconds = windows.bounded_base(self._base_seconds, route)
+        target_seconds = base_seconds + windows.queueing_seconds
         if seconds > target_seconds:
             # Ask whether slow disks are the cause. A smaller window would not help then.
             windows.on_slow_answer()
@@ -264,8 +269,11 @@ class Window:
         # The shortcut at the top is allowed only when the estimates need no more updates.
         is_calm = not self._is_congested and self.latency_seconds < windows.calm_seconds
         self._calm_seconds = windows.calm_seconds if is_calm else 0.0
-        # Without waiters, a fast answer does not grow the window: no load has tested more.
-        if seconds > target_seconds or self._waiting:
+        # Without waiters, a fast answer does not grow the window: no load has tested more. But if
+        # the node is distant, waiters may be shed before any answer comes, so a full window counts.
+        is_distant = base_seconds > windows.near_base_seconds_max
+        is_needed = bool(self._waiting) or (is_distant and self.in_flight >= self.limit)
+        if seconds > target_seconds or is_needed:
             if self.limit <= START_MIN:  # this client is not the cause: a disk may be slower now
                 self._base_seconds = min(
                     (self._base_seconds + seconds) / 2, windows.base_seconds_max
@@ -279,9 +287,11 @@ class Window:
             step = (target_seconds - seconds) / scale_seconds + 0.25 / self.limit
             self._resize(weight * max(-0.5, min(1.0, step)))
 
-    def congested(self, error: KvtwistError, weight: int) -> None:
+    def congested(self, error: KvtwistError, weight: int, route: Route | None = None) -> None:
         """An attempt has timed out, or found no node with room for it."""
         self.trouble = error
+        if route is not None:
+            self._transit_seconds = transit_seconds(route.link)
         self._is_congested, self._calm_seconds = True, 0.0
         # If all attempts in flight fail, the limit halves. A larger step costs throughput after one
         # fault, and a smaller step prolongs an overload.
@@ -333,7 +343,10 @@ class Window:
         return self._windows.seconds() - self._answered_at > IDLE_SECONDS + self.latency_seconds
 
     def _reserve_seconds(self) -> float:
-        return max(self._windows.reserve_seconds, LATENCIES_TO_ANSWER * self.latency_seconds)
+        # Before the first answer, only the distance says how long one takes. Without it, each place
+        # could go to a request that is too late, so that no answer would ever come.
+        seconds = LATENCIES_TO_ANSWER * self.latency_seconds or self._transit_seconds
+        return max(self._windows.reserve_seconds, seconds)
 
     def _resize(self, change: float) -> None:
         self.limit = max(START_MIN, min(self._limit_max, self.limit + change))
@@ -393,9 +406,10 @@ class Windows:
         # Faster answers skip the bookkeeping. A larger part would hide a rising latency, and a
         # smaller part would cost CPU time for more answers.
         self.calm_seconds = self.queueing_seconds / 4
-        self.base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
+        self.near_base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
         self._disk_seconds_max = DISK_TIMEOUT_PART * timeout_seconds
+        self.base_seconds_max = min(BASE_SECONDS_MAX, self._disk_seconds_max)
         self.on_slow_answer: Callable[[], None] = lambda: None
         self.by_kind: tuple[list[Window], ...] = [], [], [], [], []
         self._for_boxes: dict[Hashable, Window] = {}
@@ -413,6 +427,17 @@ class Windows:
             start = max(START_MIN, START_TOTAL // count)
             for kind in self.by_kind:
                 kind.extend(Window(self, start, ANSWERS_MAX) for _ in range(count))
+
+    def bounded_base(self, seconds: float, route: Route | None) -> float:
+        """Return how much of a window's lowest latency counts as that of an idle cluster.
+
+        That is at most `TIMEOUT_PART` of the timeout, unless the distance on *route* explains more.
+        A smaller window would not bring the node any nearer.
+        """
+        if seconds <= self.near_base_seconds_max:
+            return seconds
+        transit = transit_seconds(route.link) if route is not None else 0.0
+        return min(seconds, max(self.near_base_seconds_max, transit))
 
     def expect_syncs_of(self, seconds: float) -> None:
         """Writes wait for disks that are so slow. Reads can wait for writes."""
