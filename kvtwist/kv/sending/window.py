@@ -65,17 +65,21 @@ RESERVE_SECONDS: Final = 0.5
 """A waiting request with less time left is shed. A larger reserve sheds requests that could
 succeed. A smaller reserve sends more writes that end with an unknown outcome."""
 TIMEOUT_PART: Final = 0.1
-"""None of the three times above exceeds this part of the client's timeout, but see
-`Windows.bounded_base`. With a larger part, queueing and the reserve use up a short timeout. With a
+"""None of the three times above exceeds this part of the client's timeout, except the idle latency
+of a distant node. With a larger part, queueing and the reserve use up a short timeout. With a
 smaller part, jitter shrinks the windows of a client with a short timeout."""
+DISTANCE_TIMEOUT_PART: Final = 0.5
+"""The idle latency of a distant node counts up to this part of the client's timeout. With a larger
+part, the windows accept latencies near the timeout. With a smaller part, they shrink although no
+node is loaded."""
 SYNCS_PER_WRITE_MAX: Final = 4
 """A write may take so many times as long as a sync: it may wait for an earlier sync, and syncs
 vary. With less, a slow disk shrinks the windows in vain. With more, a slow disk hides an
 overload."""
 DISK_TIMEOUT_PART: Final = 0.5
-"""The time that is allowed for slow disks, or for the distance, is at most this part of the
-client's timeout. With a larger part, the windows accept latencies near the timeout. With a smaller
-part, they shrink for slow disks and distant nodes."""
+"""The time that is allowed for slow disks is at most this part of the client's timeout. With a
+larger part, the windows accept latencies near the timeout. With a smaller part, they shrink for
+slow disks."""
 LATENCIES_TO_ANSWER: Final = 3
 """An answer is expected within so many times the recent latency. A lower factor repeats requests
 that are only slow. A higher factor sheds waiting requests earlier, and leaves a frozen node
@@ -165,7 +169,7 @@ class Window:
         self._base_seconds = windows.base_seconds_max
         self._calm_seconds = 0.0  # a faster answer changes nothing
         self._answered_at = self._sampled_at = 0.0
-        self._transit_seconds = 0.0  # of the last attempt that has failed
+        self._transit_seconds = 0.0  # on the link where an attempt has last failed
         # The lower latency of two requests that did not overlap, so one stall does not raise it.
         self._usual_seconds = self._sample_seconds = 0.0
         # By its number: each with its deadline, the middle of its time, and its weight.
@@ -226,7 +230,7 @@ class Window:
         if self._waiting:
             self._drain()
 
-    def answered(self, sent_at: float, weight: int, route: Route | None = None) -> None:
+    def answered(self, sent_at: float, weight: int, route: Route | None) -> None:
         """Learn from the latency of an attempt that was sent at *sent_at*, and resize the window.
 
         Answers that show nothing about the load are ignored. The others update the estimates of the
@@ -287,7 +291,7 @@ class Window:
             step = (target_seconds - seconds) / scale_seconds + 0.25 / self.limit
             self._resize(weight * max(-0.5, min(1.0, step)))
 
-    def congested(self, error: KvtwistError, weight: int, route: Route | None = None) -> None:
+    def congested(self, error: KvtwistError, weight: int, route: Route | None) -> None:
         """An attempt has timed out, or found no node with room for it."""
         self.trouble = error
         if route is not None:
@@ -409,7 +413,7 @@ class Windows:
         self.near_base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
         self._disk_seconds_max = DISK_TIMEOUT_PART * timeout_seconds
-        self.base_seconds_max = min(BASE_SECONDS_MAX, self._disk_seconds_max)
+        self.base_seconds_max = min(BASE_SECONDS_MAX, DISTANCE_TIMEOUT_PART * timeout_seconds)
         self.on_slow_answer: Callable[[], None] = lambda: None
         self.by_kind: tuple[list[Window], ...] = [], [], [], [], []
         self._for_boxes: dict[Hashable, Window] = {}
