@@ -140,6 +140,7 @@ class Parts:
                 durable=raft.reports if raft else None,
             )
         for notify in (
+            self._close_foreign,
             shared.arrival.report,
             self._reach_members,
             *assembly.when_founded,
@@ -196,6 +197,14 @@ class Parts:
         self.events.stop()
         if self.metrics is not None:
             self.metrics.stop()
+
+    def _close_foreign(self, _: Topology) -> None:
+        """Make the peers that may be in another cluster send `Hello` again, so that this cluster
+        serves none of their requests. A node without a cluster has accepted them all."""
+        for connection in [*self.assembly.admission.addresses]:
+            theirs = connection.handshake
+            if theirs and self.assembly.shared.handshakes.may_be_foreign(theirs):
+                connection.disconnect("this node has a cluster now, and needs a new handshake")
 
     def _reach_members(self, _: Topology) -> None:
         """Connect to the members where they are now. If all members have moved while this node was

@@ -60,6 +60,19 @@ class Handshakes:
         mismatch = incompatibility(self.own(), theirs) or self._identity_mismatch(theirs)
         return mismatch or self.version_refusal(theirs)
 
+    def may_be_foreign(self, theirs: Handshake) -> bool:
+        """Whether a peer that was accepted before this node had its cluster may be in another one.
+
+        A peer that had no cluster either may have got one since. That matters only for a node in
+        memory, which would take this one for its member by the name alone, and forward requests.
+        """
+        topology = self._cluster.topology
+        assert topology is not None
+        if theirs.cluster_id:
+            return theirs.cluster_id != topology.cluster_id
+        is_member = any(str(each.address) == theirs.address for each in topology.members)
+        return bool(theirs.name) and not (topology.settings.durable or is_member)
+
     def version_refusal(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a member whose release is too old for the cluster."""
         if self._cluster.saved is None or not self._cluster.has_member(theirs):
@@ -100,7 +113,7 @@ class Handshakes:
         members are not known yet.
 
         It may be another member than before, if that one has moved. In memory, members do not move.
-        There a member has a new identity at each start, so only its name counts.
+        There a member has a new identity at each start, so only its name and its cluster count.
         """
         topology = self._cluster.topology
         members = topology.members if topology is not None else ()
@@ -119,8 +132,8 @@ class Handshakes:
             )
         elif topology.settings.durable:
             difference = "it has another data directory"
-        else:
-            return None
+        else:  # this node may have got its cluster after the handshake
+            return incompatibility(self.own(), theirs)
         return HelloRefused(
             f"the program at {address} is not {member.name}: {difference}", reason="identity"
         )
