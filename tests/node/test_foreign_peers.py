@@ -8,8 +8,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.address import Address
 from kvtwist.errors import KvtwistError
 from tests.cluster import PORT, MemoryCluster, ip_of
+from tests.durable import SteadyDisk
 
 KEYS = [f"key-{number}" for number in range(30)]
+
+
+def addresses(*numbers):
+    return tuple(Address(ip_of(each), PORT) for each in numbers)
 
 
 class ForeignPeerTests(SynchronousTestCase):
@@ -23,8 +28,7 @@ class ForeignPeerTests(SynchronousTestCase):
         self.cluster.crash(2)
 
     def start_foreign(self, number):
-        founders = tuple(Address(ip_of(each), PORT) for each in (1, 2))
-        self.cluster.start_node(number, founders=founders)
+        self.cluster.start_node(number, founders=addresses(1, 2))
         self.cluster.run(5)
 
     def cluster_id(self, number):
@@ -37,15 +41,19 @@ class ForeignPeerTests(SynchronousTestCase):
         self.network.host(ip_of(4)).freeze()
         self.cluster.start_node(3)
 
+    def results(self, call):
+        """Return the results for the keys whose nodes are still there."""
+        done = []
+        for key in KEYS:
+            call(key).addCallbacks(done.append, lambda each: each.trap(KvtwistError))
+        self.cluster.run(6)
+        return done
+
     def assert_clusters_stay_apart(self):
         self.assertNotIn(self.cluster_id(3), (None, self.cluster_id(1)))
         old, new = self.cluster.client(3), self.cluster.client(1)
-        done = []
-        for key in KEYS:
-            old.put(key, "old").addCallbacks(done.append, lambda each: each.trap(KvtwistError))
-        self.cluster.run(6)
-        self.assertEqual([key for key in KEYS if self.network.result_of(new.get(key), 5)], [])
-        self.assertTrue(done, "the old cluster still has nodes that can serve")
+        self.assertTrue(self.results(lambda key: old.put(key, "old")))
+        self.assertEqual({*self.results(new.get)}, {None})
 
     def test_the_receiver_had_no_cluster(self):
         self.start_foreign(1)
@@ -68,6 +76,38 @@ class ForeignPeerTests(SynchronousTestCase):
         self.start_foreign(2)
         self.network.host(ip_of(4)).thaw()
         self.cluster.run(5)
+        self.assert_clusters_stay_apart()
+
+    def test_the_receiver_has_a_disk(self):
+        def start_with_disk(number, **options):
+            self.cluster.open_storage = SteadyDisk().open
+            self.cluster.start_node(number, memory=False, **options)
+            self.cluster.open_storage = None
+
+        for number in (5, 6, 7):
+            start_with_disk(number, founders=addresses(5, 6, 7))
+        self.cluster.run(8)
+        self.network.host(ip_of(5)).freeze()
+        self.restart_without_a_cluster()
+        start_with_disk(1, founders=(), join=addresses(5))
+        self.cluster.run(3)
+        for number, seconds in ((4, 5), (5, 30)):
+            self.network.host(ip_of(number)).thaw()
+            self.cluster.run(seconds)
+        self.assert_clusters_stay_apart()
+
+    def test_both_clusters_have_a_member_at_the_senders_address(self):
+        self.cluster.crash(3)
+        for number in (1, 2, 3):
+            self.cluster.start_node(number, founders=addresses(1, 2, 3))
+        self.cluster.run(5)
+        self.cluster.crash(1)
+        self.network.host(ip_of(2)).freeze()
+        self.restart_without_a_cluster()
+        self.start_foreign(1)
+        for number in (4, 2):
+            self.network.host(ip_of(number)).thaw()
+            self.cluster.run(5)
         self.assert_clusters_stay_apart()
 
     def test_members_keep_their_connections(self):

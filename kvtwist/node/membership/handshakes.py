@@ -63,15 +63,15 @@ class Handshakes:
     def may_be_foreign(self, theirs: Handshake) -> bool:
         """Whether a peer that was accepted before this node had its cluster may be in another one.
 
-        A peer that had no cluster either may have got one since. That matters only for a node in
-        memory, which would take this one for its member by the name alone, and forward requests.
+        A node that had no cluster either may have got another one since, unless it is a member. If
+        it is in memory, it knows its members by name and address, and may forward requests here.
         """
         topology = self._cluster.topology
         assert topology is not None
         if theirs.cluster_id:
             return theirs.cluster_id != topology.cluster_id
-        is_member = any(str(each.address) == theirs.address for each in topology.members)
-        return bool(theirs.name) and not (topology.settings.durable or is_member)
+        is_member = any(each.identity == theirs.identity for each in topology.members)
+        return bool(theirs.name) and not is_member
 
     def version_refusal(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a member whose release is too old for the cluster."""
