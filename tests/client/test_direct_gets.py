@@ -357,7 +357,9 @@ print(len({os.read(reading, 99), new_tag(), new_tag()}))
         self.assert_prints(program, "3\n")
 
     def test_a_fork_in_c_at_any_line(self):
-        forks = "import ctypes" + FORKS % "ctypes.PyDLL(None).fork()"
+        # If the I/O thread asks for the GIL during a slow fork, CPython hangs in the child. It
+        # waits until that thread, which the child lacks, has taken the GIL.
+        forks = "import ctypes; sys.setswitchinterval(60)" + FORKS % "ctypes.PyDLL(None).fork()"
         self.assert_prints(WARM % HASTE + PLACES + forks, "True\n")
 
     def test_the_dial_imports_nothing(self):

@@ -187,7 +187,9 @@ class FilesTests(SynchronousTestCase):
         with contextlib.ExitStack() as stack:
             writer = stack.enter_context(socket.create_connection(address, timeout=20))
             for _ in range(CROWD):
-                stack.enter_context(socket.create_connection(address, timeout=5))
+                # The node resets those that are too many, at times before `connect` returns.
+                with contextlib.suppress(ConnectionResetError):
+                    stack.enter_context(socket.create_connection(address, timeout=5))
             for number in range(9):  # the store opens a new log after 32 MiB
                 value = Put.makeArguments({"key": b"%d" % number, "value": bytes(8 << 20)}, None)
                 writer.sendall(write_box({ASK: b"1", COMMAND: b"Put", **value}))

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from shutil import rmtree, which
+from shutil import copyfile, rmtree, which
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -265,5 +265,8 @@ class PowerCutTests(RootCase):
         child.said["done"] = heard
         self.assertGreater(len(heard), 200)
         subprocess.run(("umount", place), check=True)
-        subprocess.run(("mount", "-o", "loop", image, place), check=True)
+        # A mount namespace that another test has made meanwhile keeps the dead file system alive,
+        # and a mount of the same image would get that one.
+        copy = copyfile(image, self.top / "copy")
+        subprocess.run(("mount", "-o", "loop", copy, place), check=True)
         return child, place
