@@ -76,11 +76,12 @@ def get():
             os._exit(not is_right)
     assert is_right
     assert kv.get("key").value == b"value"  # while the child may still use the socket
-    assert not children or os.waitpid(children.pop(), 0)[1] == 0
     assert kv.get("large") == wanted
 wanted = kv.get("large")
 place = (partition := kv._made._kv.runner.leaders.locate(b"large")).number, partition.route
 print(at_each_line(lambda: children.append(%s), get) > 50)
+# Not one by one: a child that runs late waits ANSWER_SECONDS for an answer that the parent took.
+assert [os.waitpid(each, 0)[1] for each in children] == [0] * len(children)
 """
 
 
@@ -358,7 +359,7 @@ print(len({os.read(reading, 99), new_tag(), new_tag()}))
 
     def test_a_fork_in_c_at_any_line(self):
         # If the I/O thread asks for the GIL during a slow fork, CPython hangs in the child. It
-        # waits until that thread, which the child lacks, has taken the GIL.
+        # waits until that thread, which the child lacks, has taken the GIL. So it must never ask.
         forks = "import ctypes; sys.setswitchinterval(60)" + FORKS % "ctypes.PyDLL(None).fork()"
         self.assert_prints(WARM % HASTE + PLACES + forks, "True\n")
 
