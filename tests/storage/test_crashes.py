@@ -269,4 +269,5 @@ class PowerCutTests(RootCase):
         # and a mount of the same image would get that one.
         copy = copyfile(image, self.top / "copy")
         subprocess.run(("mount", "-o", "loop", copy, place), check=True)
+        (place / "alive").touch()  # or a dead file system would pass for a loss of data
         return child, place
