@@ -80,8 +80,9 @@ def get():
 wanted = kv.get("large")
 place = (partition := kv._made._kv.runner.leaders.locate(b"large")).number, partition.route
 print(at_each_line(lambda: children.append(%s), get) > 50)
-# Not one by one: a child that runs late waits ANSWER_SECONDS for an answer that the parent took.
+# Not one by one: after a fork in C, a late child waits for an answer that the parent has taken.
 assert [os.waitpid(each, 0)[1] for each in children] == [0] * len(children)
+assert kv.get("large") == wanted
 """
 
 
@@ -359,7 +360,8 @@ print(len({os.read(reading, 99), new_tag(), new_tag()}))
 
     def test_a_fork_in_c_at_any_line(self):
         # If the I/O thread asks for the GIL during a slow fork, CPython hangs in the child. It
-        # waits until that thread, which the child lacks, has taken the GIL. So it must never ask.
+        # waits until that thread, which the child lacks, has taken the GIL.
+        # The long switch interval keeps that thread from asking.
         forks = "import ctypes; sys.setswitchinterval(60)" + FORKS % "ctypes.PyDLL(None).fork()"
         self.assert_prints(WARM % HASTE + PLACES + forks, "True\n")
 
