@@ -7,7 +7,7 @@ Start a single node with ``twistd -n kvnode``, or inside your own Twisted progra
 `kvtwist.service.Node`.
 """
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 
 def is_compiled() -> bool:

@@ -1,4 +1,4 @@
-# In the root of the sources: DOCKER_BUILDKIT=1 docker build -f contrib/docker/Dockerfile -t kvtwist:0.11.0 .
+# In the root of the sources: DOCKER_BUILDKIT=1 docker build -f contrib/docker/Dockerfile -t kvtwist:0.12.0 .
 FROM python:3.13-bookworm AS build
 WORKDIR /src
 COPY setup.py pyproject.toml README.md LICENSE ./

@@ -1,7 +1,7 @@
 # Adds a daily backup to compose.yaml, and keeps seven. See docs/operations/compose.md.
 services:
   backup:
-    image: kvtwist:0.11.0
+    image: kvtwist:0.12.0
     init: true
     restart: unless-stopped
     read_only: true

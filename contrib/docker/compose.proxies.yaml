@@ -1,6 +1,6 @@
 # Adds both proxies to compose.yaml. See docs/operations/proxies.md.
 x-proxy: &proxy
-  image: kvtwist:0.11.0
+  image: kvtwist:0.12.0
   init: true
   restart: unless-stopped
   read_only: true

@@ -11,7 +11,7 @@ x-options: &options
   KVNODE_DATA_DIR: /var/lib/kvtwist
 
 x-node: &node
-  image: kvtwist:0.11.0
+  image: kvtwist:0.12.0
   entrypoint: [env, --ignore-signal=HUP, twistd, --nodaemon, kvnode]
   init: true # as PID 1, a node would ignore SIGTERM while it starts
   restart: unless-stopped

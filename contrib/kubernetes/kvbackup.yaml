@@ -35,7 +35,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: kvbackup
-          image: kvtwist:0.11.0 # as you have pushed it
+          image: kvtwist:0.12.0 # as you have pushed it
           command: [kvcli, backup, --every=1d, --keep=7, /var/lib/kvtwist]
           env:
             - name: NAMESPACE

@@ -46,7 +46,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: kvhttp }
       containers:
         - name: kvhttp
-          image: kvtwist:0.11.0 # as you have pushed it
+          image: kvtwist:0.12.0 # as you have pushed it
           command: [twistd, --nodaemon, kvhttp]
           env:
             - name: NAMESPACE

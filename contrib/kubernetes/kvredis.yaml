@@ -46,7 +46,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: kvredis }
       containers:
         - name: kvredis
-          image: kvtwist:0.11.0 # as you have pushed it
+          image: kvtwist:0.12.0 # as you have pushed it
           command: [twistd, --nodaemon, kvredis]
           env:
             - name: NAMESPACE

@@ -62,7 +62,7 @@ spec:
                   app.kubernetes.io/name: kvtwist
       containers:
         - name: kvtwist
-          image: kvtwist:0.11.0 # as you have pushed it; with `latest`, an eviction would upgrade a node
+          image: kvtwist:0.12.0 # as you have pushed it; with `latest`, an eviction would upgrade a node
           # The data is in a subdirectory, because a node refuses a directory that all users can write, such as a volume
           # of k3s. A volume that has a node's data at its root keeps it there.
           command:

@@ -206,8 +206,8 @@ class From040Tests(From020Tests):
     cluster_version = 5
 
 
-class From0100Tests(From040Tests):
-    release = "0.10.0"
+class From0110Tests(From040Tests):
+    release = "0.11.0"
 
 
 class From010Tests(UpgradeCase):

@@ -26,6 +26,7 @@ RELEASES = {
     "0.8.0": "64cce0c1",
     "0.9.0": "10e795e7",
     "0.10.0": "38002436",
+    "0.11.0": "79301f12",
 }
 """The commit of each."""
 REPOSITORY = Path(__file__).resolve().parents[2]

@@ -602,3 +602,31 @@ class Gateways0100Tests(Gateways040Tests):
 
 class Accused0100Tests(Accused060Tests):
     stored = Stored("0.10.0")
+
+
+class Directories0110Tests(Directories040Tests):
+    stored = Stored("0.11.0")
+
+
+class SharedLog0110Tests(SharedLog040Tests):
+    stored = Stored("0.11.0")
+
+
+class Sealed0110Tests(Sealed040Tests):
+    stored = Stored("0.11.0")
+
+
+class HalfSwitched0110Tests(HalfSwitched040Tests):
+    stored = Stored("0.11.0")
+
+
+class Backup0110Tests(Backup040Tests):
+    stored = Stored("0.11.0")
+
+
+class Gateways0110Tests(Gateways040Tests):
+    stored = Stored("0.11.0")
+
+
+class Accused0110Tests(Accused060Tests):
+    stored = Stored("0.11.0")
