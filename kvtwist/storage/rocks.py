@@ -232,7 +232,8 @@ class RocksEngine:
     def get_cached(self, key: bytes) -> bytes | NotCached | None:
         """Return the value if it is in memory, or ``None`` if the key certainly does not exist."""
         database = self._database
-        if database is None:
+        # A read-only RocksDB reports a key that it has not cached as found, with an empty value.
+        if database is None or self._is_read_only:
             return NOT_CACHED
         try:
             # With `fetch`, rocksdict 0.3.29 leaks 32 bytes for each key that does not exist.
@@ -478,7 +479,7 @@ class RocksEngine:
         # Without options for the family, an existing database has no cache and no filters.
         families = {_FAMILY: options}
         self._files = LiveFiles(self._directory, self._lock.fileno())
-        self._files.is_appending = not read_only
+        self._files.is_appending, self._is_read_only = not read_only, read_only
         with _translated(self._directory):
             return rocksdict.Rdict(str(self._directory), options, families, access)
 

@@ -10,6 +10,7 @@ from errno import ENOSPC
 from pathlib import Path
 from random import Random
 
+from kvtwist.client import Delete
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
@@ -260,6 +261,25 @@ class DirectoryTests(SalvageCase, CommandLineTestCase):
             self.assertRegex(out, rf"(?m)^ *{partition} +{where} +the last ones may be missing$")
         self.assertRegex(out, r"(?m)backup: 40 keys of 4 partitions, [\d,]+ bytes, digest \w+$")
         self.assertEqual(self.content(), before)
+        self.assertEqual(self.restored(self.values), self.written)
+
+    def test_cold_keys_that_were_being_overwritten(self) -> None:
+        """The last entries of the logs change records that are only in table files."""
+        for number in (1, 2, 3):
+            self.cluster.start_node(number)
+        for key in list(self.values):
+            self.write(key, key * 2000)  # each gets a block of its own, which no other read caches
+        self.cluster.run(5.0)
+        for key in list(self.values):
+            self.write(key, f"new value of {key}")
+        self.result(self.client.transaction(*(Delete(key) for key in ("key-0", "key-1"))))
+        del self.values["key-0"], self.values["key-1"]
+        self.stop()
+        for number in (1, 2, 3):
+            self.make_directory(number, self.top / f"cold-{number}")
+        code, out, err = self.run_salvage("cold-1", "cold-2", "cold-3")
+        self.assertEqual((code, err), (0, ""))
+        self.assertIn("38 keys", out)
         self.assertEqual(self.restored(self.values), self.written)
 
     def test_json(self) -> None:

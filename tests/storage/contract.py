@@ -46,8 +46,8 @@ def perform(model: dict[bytes, bytes], operations: list[tuple[str, bytes, bytes]
                 del model[each]
 
 
-class EngineContract:
-    """Mix this into a test case that has `make_engine`."""
+class ReadContract:
+    """The tests that write only before they read. Mix this into a case that has `make_engine`."""
 
     def make_engine(self) -> Engine:
         raise NotImplementedError
@@ -58,6 +58,10 @@ class EngineContract:
         for key, value in pairs:
             batch.put(key, value)
         engine.commit(batch, sync=True)
+        return self.for_reads(engine)
+
+    def for_reads(self, engine: Engine) -> Engine:
+        """Return the engine that reads what *engine* has written."""
         return engine
 
     def test_put_and_get(self: Any) -> None:
@@ -75,6 +79,53 @@ class EngineContract:
             engine.get_many([b"c", b"absent", b"b", b"a", b"c"]), [b"3", None, b"", b"1", b"3"]
         )
         self.assertEqual(engine.get_many([]), [])
+
+    def test_scans_are_in_byte_order(self: Any) -> None:
+        """Scans return keys in the order of their bytes."""
+        keys = [b"", b"\0", b"a", b"a\0", b"aa", b"b", b"\x7f", b"\x80", b"\xff"]
+        engine = self.filled(*((b"k" + key, b"v") for key in reversed(keys)))
+        found = [key for key, _ in engine.scan(b"k", b"l")]
+        self.assertEqual(found, sorted(b"k" + key for key in keys))
+        self.assertEqual([key for key, _ in engine.scan(b"ka", b"kb")], [b"ka", b"ka\0", b"kaa"])
+
+    def test_reverse_scans(self: Any) -> None:
+        """They have the same bounds, whether a view was made for them or not."""
+        keys = [b"a", b"b", b"b\0", b"bb", b"c", b"d\xff"]
+        engine = self.filled(*((key, key) for key in keys))
+        for start, end in product([b"", *keys, b"ba", b"e"], repeat=2):
+            expected = [(key, key) for key in reversed(keys) if start <= key < end]
+            self.assertEqual([*engine.scan(start, end, reverse=True)], expected)
+            for ends in ([], [end], [b"c"]):
+                with engine.view(*ends) as view:
+                    self.assertEqual([*view.scan(start, end, reverse=True)], expected)
+                    self.assertEqual(view.get(b"a"), b"a")
+
+    def test_no_read_is_wrong(self: Any) -> None:
+        """After random batches, each kind of read agrees with a dictionary."""
+
+        @settings(max_examples=scaled(10), deadline=None)
+        @given(_batches)
+        def check(batches: list[list[tuple[str, bytes, bytes]]]) -> None:
+            model = {b"first": b"1", b"empty": b""}
+            engine: Engine = self.make_engine()
+            engine.commit(batch_of(*(("put", *pair) for pair in model.items())), sync=False)
+            keys = [*model, b"absent", *(key for each in batches for _, key, _ in each)]
+            for operations in batches:
+                engine.commit(batch_of(*operations), sync=False)
+                perform(model, operations)
+            engine = self.for_reads(engine)
+            for key in keys:  # first, while no other read has filled a cache
+                self.assertIn(engine.get_cached(key), (model.get(key), NOT_CACHED))
+            self.assertEqual(engine.get_many(keys), [*map(model.get, keys)])
+            self.assertEqual(dict(engine.scan(b"", END)), model)
+            self.assertEqual(dict(engine.scan_uncached(b"", END)), model)
+            engine.close()
+
+        check()
+
+
+class EngineContract(ReadContract):
+    """Those, and the tests of writes."""
 
     def test_an_empty_batch(self: Any) -> None:
         """An empty batch changes nothing, but syncs the earlier commits."""
@@ -122,26 +173,6 @@ class EngineContract:
             sync=True,
         )
         self.assertEqual(list(engine.scan(b"", END)), [(b"a", b"2")])
-
-    def test_scans_are_in_byte_order(self: Any) -> None:
-        """Scans return keys in the order of their bytes."""
-        keys = [b"", b"\0", b"a", b"a\0", b"aa", b"b", b"\x7f", b"\x80", b"\xff"]
-        engine = self.filled(*((b"k" + key, b"v") for key in reversed(keys)))
-        found = [key for key, _ in engine.scan(b"k", b"l")]
-        self.assertEqual(found, sorted(b"k" + key for key in keys))
-        self.assertEqual([key for key, _ in engine.scan(b"ka", b"kb")], [b"ka", b"ka\0", b"kaa"])
-
-    def test_reverse_scans(self: Any) -> None:
-        """They have the same bounds, whether a view was made for them or not."""
-        keys = [b"a", b"b", b"b\0", b"bb", b"c", b"d\xff"]
-        engine = self.filled(*((key, key) for key in keys))
-        for start, end in product([b"", *keys, b"ba", b"e"], repeat=2):
-            expected = [(key, key) for key in reversed(keys) if start <= key < end]
-            self.assertEqual([*engine.scan(start, end, reverse=True)], expected)
-            for ends in ([], [end], [b"c"]):
-                with engine.view(*ends) as view:
-                    self.assertEqual([*view.scan(start, end, reverse=True)], expected)
-                    self.assertEqual(view.get(b"a"), b"a")
 
     def test_a_view_stays_as_it_was(self: Any) -> None:
         """A view does not show later commits, so a snapshot shows one moment."""

@@ -8,10 +8,12 @@ import stat
 import subprocess
 import sys
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 from shutil import rmtree
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -27,7 +29,7 @@ from kvtwist.storage import rocks
 from kvtwist.storage.engine import NOT_CACHED, Batch, Engine
 from kvtwist.storage.parallel_reads import ParallelReads
 from kvtwist.storage.rocks import BLOCK_CACHE_BYTES, RocksEngine
-from tests.storage.contract import END, EngineContract, batch_of
+from tests.storage.contract import END, EngineContract, ReadContract, batch_of
 from tests.storage.standstill import committing, kept_pace, steps_during
 
 SLOW_BYTES_PER_SECOND = 100_000
@@ -43,6 +45,21 @@ def allocated_bytes():
         raise SkipTest("this needs glibc 2.33")
     mallinfo.restype = Info
     return mallinfo().counts[7]  # uordblks
+
+
+@contextmanager
+def without_room(engine):
+    """Writes find the disk full, and so does an opening for writes, although its check has passed."""
+    opened = engine._open
+
+    def open_if_read_only(read_only=False):
+        if not read_only:
+            raise DiskFull("the disk is full")
+        return opened(read_only)
+
+    full = mock.Mock(side_effect=DiskFull("the disk is full"))
+    with mock.patch.multiple(engine, _open=open_if_read_only, _write=full):
+        yield
 
 
 class Directories(SynchronousTestCase):
@@ -66,6 +83,26 @@ class Directories(SynchronousTestCase):
 class RocksEngineTests(EngineContract, Directories):
     def make_engine(self) -> Engine:
         return self.opened(self.new_directory())
+
+
+class ReadOnlyTests(ReadContract, Directories):
+    """The data is in table files, and in no cache."""
+
+    def make_engine(self) -> Engine:
+        return self.opened(self.new_directory())
+
+    def for_reads(self, engine):
+        engine.close()
+        reader = RocksEngine(engine._directory, read_only=True)
+        self.addCleanup(reader.close)
+        return reader
+
+
+class ReopenedOnAFullDiskTests(ReadOnlyTests):
+    def for_reads(self, engine):
+        with without_room(engine):
+            self.assertRaises(DiskFull, engine.reopen)
+        return engine
 
 
 class WaitTests(Directories):
@@ -228,19 +265,12 @@ class ReopeningTests(Directories):
 
     def test_reads_work_if_the_space_is_gone_again(self) -> None:
         """S2: reads also work if the space is gone again when the database opens."""
-        opened = self.engine._open
-
-        def open_if_read_only(read_only: bool = False) -> object:
-            if not read_only:
-                raise DiskFull
-            return opened(read_only)
-
-        self.patch(self.engine, "_open", open_if_read_only)
-        self.assertRaises(DiskFull, self.engine.reopen)
+        with without_room(self.engine):
+            self.assertRaises(DiskFull, self.engine.reopen)
         self.assertEqual(self.engine.get(b"a"), b"1")
-        self.patch(self.engine, "_open", opened)
         self.engine.reopen()
         self.engine.commit(batch_of(("put", b"c", b"3")), sync=True)
+        self.assertEqual(self.engine.get_cached(b"c"), b"3")
 
     def test_lookups_leak_no_memory(self) -> None:
         """A leak would take at least 32 bytes for each call."""
