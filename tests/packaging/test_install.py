@@ -22,6 +22,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.manual import block
+from tests.processes.nodes import free_ports
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 INGREDIENTS = ("setup.py", "pyproject.toml", "README.md", "LICENSE", "kvtwist", "twisted")
@@ -251,6 +252,17 @@ class InstallTests(SynchronousTestCase):
         command = "kvcli", "--peers=:1", "import", "--dry-run", file
         error = self.assertRaises(AssertionError, environment().run, *command)
         self.assertRegex(str(error), r"with 2:\n.*need python-dotenv 0.12 or later.*\n\Z")
+
+    def test_beside_pyopenssl(self) -> None:
+        """Twisted then imports its TLS modules, which need more than pyOpenSSL."""
+        self.addCleanup(environment().run, "pip", "uninstall", "--yes", "pyopenssl")
+        self.installed("--no-compile", environment().wheel, "pyopenssl")
+        clients = "kvtwist.aio, kvtwist.blocking, kvtwist.client, OpenSSL"
+        self.assertEqual(environment().evaluate(clients, "'imported'"), "imported")
+        self.assert_usable(self.site_packages())
+        command = "kvcli", f"--peers=:{free_ports(1)[0]}", "--timeout=0.2", "get", "key"
+        error = self.assertRaises(AssertionError, environment().run, *command)
+        self.assertRegex(str(error), r"with 3:\nkvcli: .*\n\Z")
 
     def test_editable(self) -> None:
         """T3: with an editable install, ``twistd kvnode`` also works outside of the checkout. This
