@@ -66,22 +66,37 @@ def at_each_line(interrupt, get):
             return before
 """
 FORKS = """
-parent, children = os.getpid(), []
+OUTCOMES, parent, children = ("none", "answer", "wrong"), os.getpid(), {}
+def fork():
+    children[child := %s] = None
+    if child and is_child_first:
+        os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+def check_children():
+    while children:
+        child, of_parent = children.popitem()
+        of_child = OUTCOMES[os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])]
+        # A child may have the answer only if its parent had read all of it before the fork.
+        assert of_child in ("none", of_parent), f"the child got {of_child}, the parent {of_parent}"
 def get():
-    is_right = False
+    before, outcome = len(children), "wrong"
     try:
-        is_right = direct_gets.get(kv._made._kv, b"large") in (None, (wanted, *place))
+        answer = direct_gets.get(kv._made._kv, b"large")
+        outcome = "answer" if answer == (wanted, *place) else "wrong" if answer else "none"
     finally:
         if os.getpid() != parent:
-            os._exit(not is_right)
-    assert is_right
+            os._exit(OUTCOMES.index(outcome))
+    assert outcome != "wrong"
+    children.update(dict.fromkeys([*children][before:], outcome))
+    if is_child_first:
+        check_children()
     assert kv.get("key").value == b"value"  # while the child may still use the socket
     assert kv.get("large") == wanted
 wanted = kv.get("large")
 place = (partition := kv._made._kv.runner.leaders.locate(b"large")).number, partition.route
-print(at_each_line(lambda: children.append(%s), get) > 50)
-# Not one by one: after a fork in C, a late child waits for an answer that the parent has taken.
-assert [os.waitpid(each, 0)[1] for each in children] == [0] * len(children)
+for is_child_first in (True, False):
+    places = at_each_line(fork, get)
+check_children()
+print(places > 50)
 assert kv.get("large") == wanted
 """
 
