@@ -49,7 +49,7 @@ def allocated_bytes():
 
 @contextmanager
 def without_room(engine):
-    """Writes find the disk full, and so does an opening for writes, although its check has passed."""
+    """Writes find the disk full, and so does an opening for writes after its check for room."""
     opened = engine._open
 
     def open_if_read_only(read_only=False):
