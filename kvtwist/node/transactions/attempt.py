@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from kvtwist.core.state.answers import Answer, Voted, WriteAnswer
 from kvtwist.core.state.plan import join
-from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare, Step
+from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare
 from kvtwist.core.text import quoted
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.serving.lock_queue import Claim
@@ -189,15 +189,12 @@ class Attempt:
                 self._may_lock[number] = None
                 self._recovery.run(self._prepare(number))
 
-    def _step_for(self, number: int) -> Prepare:
-        request = self._request
-        fails_early = bool(request.arguments["fails_early"])
-        return Prepare(0, self._home, self._index, request.parts[number], True, fails_early)
-
     async def _prepare(self, number: int) -> None:
-        step, age, voted, error = self._step_for(number), self._request.age, None, None
+        request, voted, error = self._request, None, None
+        fails_early = bool(request.arguments["fails_early"])
+        step = Prepare(0, self._home, self._index, request.parts[number], True, fails_early)
         try:
-            voted = await self._participants.prepare(number, step, self._deadline, age)
+            voted = await self._participants.prepare(number, step, self._deadline, request.age)
         except KvtwistError as failed:
             error = failed.with_traceback(None)
         if isinstance(error, KeyLocked) or (voted is not None and voted.index == ABORT):
@@ -267,7 +264,7 @@ class Attempt:
             queue.release(claim)
             raise error
 
-    def _propose(self, decision: Step) -> Deferred[Answer]:
+    def _propose(self, decision: Commit) -> Deferred[Answer]:
         request = self._request
         if request.incoming is None:  # its client may have heard that nothing was done
             raise Wounded

@@ -13,11 +13,10 @@ from twisted.internet.task import deferLater
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.joint import JointCommit
-from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
+from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.snapshots.rounds import Rounds
-from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.transactions import recovery
@@ -30,9 +29,6 @@ from tests.simulation.raft.network import between
 
 TARGETS = (*product((Prepare, Commit, Resolve, Forget), ("proposed", "applied")),)
 """An entry is applied first by its leader, which has not told anybody yet."""
-OLD_TARGETS = ((Begin, "applied"), (Decide, "proposed"), (Decide, "applied"))
-OLD_EVERY = 4
-"""In one of so many runs, each node coordinates as at cluster version 3 for a time of its own."""
 HASTY_EVERY = 3
 """In one of so many runs, participants ask about each intent at once: safety needs no clock."""
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
@@ -55,14 +51,9 @@ class Saboteur(Nemesis):
         self._is_deposing = False
         self._stale: list[Replica] = []
         self._prepares: dict[tuple[int, int, int], Prepare] = {}
-        is_old = self._plan.seed % OLD_EVERY == OLD_EVERY - 1
-        self._old = {each.name for each in self._machines if is_old}
 
     def begin(self) -> None:
         super().begin()
-        for name in sorted(self._old):
-            seconds = 2 * self._plan.chaos_seconds * self._random.random()
-            self._in(seconds, partial(self._old.discard, name))
         self._in(0.7 * self._plan.chaos_seconds * self._random.random(), self._aimed_fault)
         for fault in (self._late_votes, self._returning_leader, self._lost_commits):
             self._in(2 * self._plan.chaos_seconds * self._random.random(), fault)
@@ -111,7 +102,6 @@ class Saboteur(Nemesis):
         try:
             is_hasty = self._plan.seed % HASTY_EVERY == 0
             patch.replace(recovery, "ORPHAN_SECONDS", lambda seconds: 0 if is_hasty else seconds)
-            patch.replace(MemberVersions, "has", self._made_has)
             patch.replace(Participants, "propose", made_propose)
             patch.replace(Participants, "_send", made_send)
             patch.replace(Applier, "_carry_out", made_carry_out)
@@ -121,9 +111,6 @@ class Saboteur(Nemesis):
             yield
         finally:
             patch.undo()
-
-    def _made_has(self, before: Any) -> Any:
-        return lambda own, at: own._cluster.me.name not in self._old and before(own, at)
 
     def _machine(self, name: str) -> SupervisedMachine:
         return next(each for each in self._machines if each.name == name)
@@ -264,7 +251,7 @@ class Saboteur(Nemesis):
         topology = self._inspector.topology
         if topology is not None and topology.is_shared:
             self._targets.add((JointCommit, "applied"))
-        self._targets.add(self._random.choice(TARGETS + 3 * OLD_TARGETS * bool(self._old)))
+        self._targets.add(self._random.choice(TARGETS))
 
     def _reached(self, name: str, step: object, moment: str) -> None:
         if (type(step), moment) not in self._targets or self._is_over:

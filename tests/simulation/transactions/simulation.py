@@ -16,10 +16,9 @@ from kvtwist.core.cluster.groups import META
 from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Written
 from kvtwist.core.state.entries import command_in
 from kvtwist.core.state.joint import JointCommit
-from kvtwist.core.state.steps import ABORT, Commit, Decide, Resolve, Step
+from kvtwist.core.state.steps import ABORT, Commit, Resolve, Step
 from kvtwist.kv.sending.rounds import Round
 from kvtwist.kv.sending.scatter import Scatter
-from kvtwist.node.transactions import begin_decide
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.messenger import Messenger
 from kvtwist.node.transactions.participant import Participants
@@ -175,7 +174,6 @@ class TransactionSimulation(Simulation):
             patch.replace(Participants, "_tell_of_wound", counted("wounds"))
             patch.replace(Coordinator, "when_its_turn", counted("plain writes queued"))
             patch.replace(Messenger, "_relay", counted("steps relayed"))
-            patch.replace(begin_decide, "_abort", counted("undecided ones aborted"))
             patch.replace(Recovery, "_ask_home", counted("questions about old intents"))
             patch.replace(Recovery, "look", made_look)
             patch.replace(Scatter, "run", self._made_run)
@@ -205,6 +203,4 @@ def _told(entry: object, answer: object) -> str:
         return f"{kind} came too late"
     if isinstance(entry, Commit) and entry.others:
         return f"Commit {'committed' if isinstance(answer, Written) else 'failed'}"
-    if isinstance(entry, Decide):
-        return f"Decide {'committed' if isinstance(entry.answer, Written) else 'aborted'}"
     return "Resolve discarded" if isinstance(entry, Resolve) and entry.vote == ABORT else kind

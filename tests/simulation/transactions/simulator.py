@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from tests.simulation.campaign import Simulator
 from tests.simulation.results import Plan
-from tests.simulation.transactions.faults import OLD_TARGETS, TARGETS
+from tests.simulation.transactions.faults import TARGETS
 from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import draw
 from tests.simulation.transactions.simulation import TransactionSimulation
@@ -30,14 +30,11 @@ MINIMUM_PER_RUN = {
     "layout: spread": 0.05,
     "log: Commit failed": 1.0,
     "log: Resolve discarded": 2.0,
-    "log: Decide committed": 0.5,
-    "log: Decide aborted": 0.3,
     "log: plain write met a lock": 0.1,
     "recovery: plain writes queued": 1.0,
     "recovery: wounds": 0.3,
     "recovery: steps relayed": 1.0,
     "recovery: commits taken over": 0.2,
-    "recovery: undecided ones aborted": 0.2,
     "recovery: questions about old intents": 0.2,
     "fault: returning_leader": 0.1,
     "fault: lost_commits": 0.3,
@@ -46,10 +43,7 @@ MINIMUM_PER_RUN = {
     "fault: stale_leader": 0.01,
     "fault: held_up_step": 0.3,
     "fault: repeated_steps": 0.3,
-    **{
-        f"fault: aimed at {entry.__name__} {moment}": 0.02
-        for entry, moment in TARGETS + OLD_TARGETS
-    },
+    **{f"fault: aimed at {entry.__name__} {moment}": 0.02 for entry, moment in TARGETS},
     "moves": 0.1,
     "snapshots installed": 0.3,
 }
