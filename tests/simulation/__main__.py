@@ -94,7 +94,7 @@ def main() -> int:
         simulator, chosen.seeds, chosen.jobs, chosen.seconds, chosen.resume, cover=chosen.cover
     )
     print(summary(simulator, batch))
-    return 1 if batch.failures or simulator.too_little(batch.counts) else 0
+    return 1 if batch.has_failed or simulator.too_little(batch.counts) else 0
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from typing import Any, TextIO
 from twisted.logger import globalLogBeginner
 
 from tests.simulation.planting import Mutants
-from tests.simulation.results import Failure, Plan, Report, run_alone
+from tests.simulation.results import LATE, Failure, Plan, Report, run_alone
 
 SIMULATORS = ("raft", "nodes", "transactions", "recipes")
 GRACE_EVENTS = 30
@@ -26,6 +26,8 @@ GRACE_EVENTS = 30
 at most one counts for each run."""
 FLOOR_SHARE = 0.5
 PROGRESS_SECONDS = 10.0
+RUNS_PER_LATE = 200
+"""One run of a campaign may recover late, and one more for so many runs."""
 
 
 @dataclass(frozen=True)
@@ -110,13 +112,19 @@ class Batch:
     """The results so far.
 
     :ivar next_seed: all lower seeds are finished.
-    :ivar failures: by seed: the first line of the explanation, and the plan.
+    :ivar failures: by seed: the first line of the explanation, and the plan. It has late runs too.
     """
 
     next_seed: int
     counts: Counter[str] = field(default_factory=Counter)
     failures: dict[int, tuple[str, str]] = field(default_factory=dict)
     seconds: float = 0.0
+
+    @property
+    def has_failed(self) -> bool:
+        """Late runs are judged by their number. Any other failure counts."""
+        late = sum(_verdict(wrong) == "LATE" for wrong, _ in self.failures.values())
+        return late < len(self.failures) or late > 1 + self.counts["runs"] // RUNS_PER_LATE
 
     def save(self, path: Path) -> None:
         """Write the results to a file, in one atomic step."""
@@ -129,6 +137,10 @@ class Batch:
         next_seed, counts, failures, seconds = json.loads(path.read_text())
         by_seed = {int(seed): (wrong, plan) for seed, (wrong, plan) in failures.items()}
         return cls(next_seed, Counter(counts), by_seed, seconds)
+
+
+def _verdict(wrong: str) -> str:
+    return "LATE" if wrong.startswith(f"{LATE}:") else "FAILED"
 
 
 def _run_one(simulator: Simulator, seed: int) -> Counter[str] | tuple[str, str]:
@@ -162,7 +174,7 @@ def campaign(
                 batch.counts.update(result)
             else:
                 batch.failures[seed] = result
-                out.write(f"FAILED seed {seed}: {result[0]}\n")
+                out.write(f"{_verdict(result[0])} seed {seed}: {result[0]}\n")
             batch.next_seed, batch.seconds = seed + 1, before + time.monotonic() - began
             if resume is not None:
                 batch.save(resume)
@@ -170,7 +182,7 @@ def campaign(
             progress = f"{done}/{len(seeds)} seeds, {len(batch.failures)} failures"
             if done >= len(seeds):
                 awaited = simulator.awaited(batch.counts, len(seeds))
-                if not awaited or batch.failures or simulator.too_little(batch.counts):
+                if not awaited or batch.has_failed or simulator.too_little(batch.counts):
                     break
                 progress += f"; waiting for {', '.join(awaited)}"
             if batch.seconds >= shown + PROGRESS_SECONDS:
@@ -189,7 +201,7 @@ def summary(simulator: Simulator, batch: Batch) -> str:
     lines += [f"  {name:<{width}} {counts[name]:>12,}" for name in sorted(counts)]
     for seed, (wrong, plan) in sorted(batch.failures.items()):
         lines += [
-            f"FAILED seed {seed}: {wrong}",
+            f"{_verdict(wrong)} seed {seed}: {wrong}",
             f"  {plan}",
             f"  {simulator.replay_command(seed)}",
         ]

@@ -10,6 +10,9 @@ from typing import Protocol
 
 from kvtwist.testing.garbage import uncollected
 
+LATE = "recovers_in_time"
+"""The invariant of a run that has recovered late, and has passed all other checks."""
+
 
 class Plan(Protocol):
     """The random choices for a run."""

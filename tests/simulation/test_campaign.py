@@ -17,7 +17,7 @@ from kvtwist.testing.trace import Trace
 from tests.simulation import hunt
 from tests.simulation.campaign import SIMULATORS, Batch, campaign, named, summary
 from tests.simulation.raft.simulator import SIMULATOR
-from tests.simulation.results import Failure, Report
+from tests.simulation.results import LATE, Failure, Report
 
 
 class CampaignTests(SynchronousTestCase):
@@ -41,6 +41,23 @@ class CampaignTests(SynchronousTestCase):
         text = summary(SIMULATOR, Batch.load(self.path))
         self.assertIn("FAILED seed 3: log_matching: no", text)
         self.assertIn("python -m tests.simulation raft --seed 3 --trace", text)
+
+    def test_only_late_runs_are_judged_by_their_number(self) -> None:
+        late, lost = (
+            (f"{LATE}: 9 calls failed", "a plan"),
+            ("healthy_majority_serves: no", "a plan"),
+        )
+        for runs, failures, has_failed in (
+            (120, [], False),
+            (120, [late], False),
+            (120, [late] * 2, True),
+            (1200, [late] * 7, False),
+            (1200, [late] * 8, True),
+            (1200, [lost], True),
+        ):
+            batch = Batch(0, Counter(runs=runs), dict(enumerate(failures)))
+            self.assertEqual(batch.has_failed, has_failed, (runs, failures))
+        self.assertIn("LATE seed 3", summary(SIMULATOR, Batch(0, Counter(runs=1), {3: late})))
 
     def test_too_little(self) -> None:
         """A campaign fails if a kind of fault did not happen (X1)."""

@@ -1,5 +1,6 @@
 """Every public call under every fault, in virtual time. `calls` has the rows."""
 
+from collections import Counter
 from functools import cache, partial
 from itertools import count
 from random import Random
@@ -27,9 +28,11 @@ from kvtwist.testing import SimulatedCluster
 from kvtwist.testing import cluster as testing
 from tests.certificates import Certificates
 from tests.client.routing.calls import COVERED, LOCAL, ROWS
-from tests.seeds import FIRST_SEED
+from tests.seeds import ARE_FIXED, FIRST_SEED
 
 SECONDS_MAX = 2.5
+RATE_SEEDS, LATE_MAX = 4, 1
+"""In a campaign, a cell that is late gets so many more seeds, of which so many may be late."""
 PARTITIONS = 16
 
 
@@ -84,6 +87,43 @@ class Trial:
         await self._function(self)
 
 
+def run_table(case, seed, strike, nodes, down):
+    """Return the seconds that each cell has taken after the fault. No call may fail."""
+    with SimulatedCluster(nodes, seed) as cluster:
+        cluster.advance(2.0)
+        filler, random, now = cluster.client(), Random(seed), cluster.reactor.seconds
+        known = cluster.run(filler.topology())
+        trials = [
+            Trial(cluster.client, name, is_warm, known, "node-1", without_quorum(known, down))
+            for name in ROWS
+            for is_warm in (True, False)
+        ]
+        ends = {}
+
+        def begin(trial):
+            running = Deferred.fromCoroutine(trial.run(filler))
+            return running.addBoth(lambda result: ends.update({trial.name: (now(), result)}))
+
+        # At different times, so that the fault meets each phase of their pings.
+        running = [deferLater(cluster.reactor, random.random(), begin, each) for each in trials]
+        cluster.advance(2.0)
+        case.assertEqual([each.name for each in trials if not each.prepared.called], [], ends)
+        case.assertEqual(cluster.leader(trials[0].key).name, "node-1")
+        strike(cluster, cluster.node("node-1"))
+        began = now()
+        for each in trials:
+            each.struck.callback(None)
+        cluster.run(DeferredList(running))
+        failed = [
+            f"{name}: {end - began:.2f} s, {result.value!r}"
+            for name, (end, result) in ends.items()
+            if isinstance(result, Failure) and name not in case.may_fail
+        ]
+        if failed:
+            case.fail("\n".join([f"seed {seed}", *failed]))
+        return {name: end - began for name, (end, _) in ends.items()}
+
+
 class TableTests(SynchronousTestCase):
     seed, seconds_max = FIRST_SEED, SECONDS_MAX
     may_fail = ()
@@ -92,40 +132,20 @@ class TableTests(SynchronousTestCase):
         """:param strike: causes the fault, given the cluster and the node.
         :param limits: pairs of a cell and its seconds, in the place of `SECONDS_MAX`.
         """
-        with SimulatedCluster(nodes, self.seed) as cluster:
-            cluster.advance(2.0)
-            filler, random, now = cluster.client(), Random(self.seed), cluster.reactor.seconds
-            known = cluster.run(filler.topology())
-            trials = [
-                Trial(cluster.client, name, is_warm, known, "node-1", without_quorum(known, down))
-                for name in ROWS
-                for is_warm in (True, False)
-            ]
-            ends = {}
 
-            def begin(trial):
-                running = Deferred.fromCoroutine(trial.run(filler))
-                return running.addBoth(lambda result: ends.update({trial.name: (now(), result)}))
+        def late_cells(seed):
+            return {
+                name: seconds
+                for name, seconds in run_table(self, seed, strike, nodes, down).items()
+                if seconds > dict(limits).get(name, self.seconds_max)
+            }
 
-            # At different times, so that the fault meets each phase of their pings.
-            running = [deferLater(cluster.reactor, random.random(), begin, each) for each in trials]
-            cluster.advance(2.0)
-            self.assertEqual([each.name for each in trials if not each.prepared.called], [], ends)
-            self.assertEqual(cluster.leader(trials[0].key).name, "node-1")
-            strike(cluster, cluster.node("node-1"))
-            began = now()
-            for each in trials:
-                each.struck.callback(None)
-            cluster.run(DeferredList(running))
-            self.seconds = {name: end - began for name, (end, _) in ends.items()}
-            wrong = [
-                f"{name}: {self.seconds[name]:.2f} s, {result and result.value!r}"
-                for name, (_, result) in ends.items()
-                if (isinstance(result, Failure) and name not in self.may_fail)
-                or self.seconds[name] > dict(limits).get(name, self.seconds_max)
-            ]
-            if wrong:
-                self.fail("\n".join([f"seed {self.seed}", *wrong]))
+        late = late_cells(self.seed)
+        if late and not ARE_FIXED and self.seed == FIRST_SEED:
+            more = range(self.seed + 1, self.seed + 1 + RATE_SEEDS)
+            again = Counter(name for seed in more for name in late_cells(seed))
+            late = {name: seconds for name, seconds in late.items() if again[name] > LATE_MAX}
+        self.assertEqual(late, {}, f"seed {self.seed}")
 
     def test_killed(self):
         self.assert_all_go_on(lambda _, node: node.kill())

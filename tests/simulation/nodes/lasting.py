@@ -25,6 +25,8 @@ from tests.simulation.throttle import Throttle
 IP = "10.0.8.1"
 SERVED_AFTER_SECONDS = 8.0
 """From then on, each call succeeds."""
+LATE_SECONDS_MAX = 20.0
+"""If calls fail for so much longer, the cluster counts as one that never recovers."""
 TIMEOUT_SECONDS = 1.0
 PAUSE_SECONDS = 0.4
 PREFIX = b"resident"
@@ -133,6 +135,9 @@ class Resident:
 
     def rest(self) -> None:
         self._next.cancel()
+
+    def resume(self) -> None:
+        self._round()
 
     def close(self) -> None:
         self._client.close()

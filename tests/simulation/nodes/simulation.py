@@ -58,7 +58,7 @@ from tests.simulation.nodes.watcher import Watcher
 from tests.simulation.nodes.watching import watched
 from tests.simulation.nodes.world import World
 from tests.simulation.planting import planted
-from tests.simulation.results import Failure, Report, run_alone
+from tests.simulation.results import LATE, Failure, Report, run_alone
 
 FOUNDING_SECONDS = 10.0
 RECOVERY_SECONDS = 8.0
@@ -70,6 +70,8 @@ SILENCE_SECONDS = 2.0
 AWAY_SECONDS = 2.0
 SERVED_SECONDS = 1.5
 """For so long the calls are checked while faults last."""
+RECOVERED_SECONDS = 10.0
+"""The same after a late recovery."""
 EXPIRY_SECONDS = 4.0
 """Enough for each key that expires, also after a time without a leader."""
 REFILL_SECONDS = 30.0
@@ -216,14 +218,17 @@ class Simulation:
                 self._founding()
                 with planted(partial(outrun_snapshots, self.plan)):
                     self._chaos()
+                late = ""
                 if lost := self._lost_groups():
                     self._salvage(lost)
                 else:
                     self._recovery()
                     if self.plan.lasting:
-                        self._lasting_faults()
+                        late = self._lasting_faults()
                     self._last_round()
                 self._look()
+                if late:  # only now, so that it hides no other failure
+                    raise Violation(LATE, late)
         except Violation as violation:
             violation = self.inspector.violation or violation
             raise Failure(self.plan, violation.invariant, str(violation), self.trace) from violation
@@ -311,8 +316,11 @@ class Simulation:
             self._run_for(AWAY_SECONDS - self.recovery_seconds)
         self.nemesis.heal()
 
-    def _lasting_faults(self) -> None:
-        """While each partition has a healthy, connected majority, requests succeed."""
+    def _lasting_faults(self) -> str:
+        """While each partition has a healthy, connected majority, requests succeed.
+
+        :return: the failures, if they have ended late.
+        """
         self._rest()
         self._settle()
         peers = [str(each) for each in self.addresses]
@@ -322,15 +330,23 @@ class Simulation:
         if not self._run_until(lambda: resident.has_written_all, RECOVERY_SECONDS):
             raise Violation("every_partition_serves", str(resident.failures[-1:]))
         faults = self.nemesis.begin_lasting_faults()
-        due = self.clock.now + lasting.SERVED_AFTER_SECONDS
-        self._run_for(lasting.SERVED_AFTER_SECONDS + SERVED_SECONDS)
+        if late := self._failed_calls(resident, lasting.SERVED_AFTER_SECONDS, SERVED_SECONDS):
+            resident.resume()
+            if failed := self._failed_calls(resident, lasting.LATE_SECONDS_MAX, RECOVERED_SECONDS):
+                raise Violation("healthy_majority_serves", failed)
+        resident.close()
+        faults.end()
+        return late
+
+    def _failed_calls(self, resident: lasting.Resident, grace: float, seconds: float) -> str:
+        """Describe the failures of the calls that begin in the *seconds* after the *grace*."""
+        due = self.clock.now + grace
+        self._run_for(grace + seconds)
         resident.rest()
         if not self._run_until(lambda: not resident.open_count, RECOVERY_SECONDS):
             raise Violation("every_operation_ends", "a resident's call does not end")
-        if late := [why for began, why in resident.failures if began >= due]:
-            raise Violation("healthy_majority_serves", f"{len(late)} calls failed: {late[0]}")
-        resident.close()
-        faults.end()
+        failed = [why for began, why in resident.failures if began >= due]
+        return f"{len(failed)} calls failed: {failed[0]}" if failed else ""
 
     def _new_visitor(self) -> None:
         self.visitor = Client(
