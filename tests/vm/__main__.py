@@ -73,4 +73,5 @@ def main(names):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or choose_parts())
+    if parts := sys.argv[1:] or choose_parts():
+        main(parts)

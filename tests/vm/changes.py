@@ -7,12 +7,10 @@ from pathlib import Path
 
 from tests.releases import RELEASES, REPOSITORY, export
 
-_CONTAINERS = (
-    # the image, and what both machines run
-    "contrib/docker/Dockerfile*",
+_ALL = (
+    # what all machines run
     "docs/operations/proxies.md",
     "tests/vm/*.sh",
-    "tests/vm/images.py",
     "tests/vm/part.py",
     # startup and signals
     "kvtwist/**/tap.py",
@@ -27,7 +25,18 @@ _CONTAINERS = (
     "kvtwist/web/node.py",
     "kvtwist/web/server.py",
 )
+_CONTAINERS = (*_ALL, "contrib/docker/Dockerfile*", "tests/vm/images.py")
 CONCERNS = {
+    "systemd": (
+        *_ALL,
+        "contrib/systemd/*.*",
+        "docs/operations/backup.md",
+        "docs/operations/systemd*.md",
+        "docs/operations/upgrades.md",
+        "tests/vm/guest/shop/*.py",
+        "tests/vm/guest/start-hosts",
+        "tests/vm/systemd.py",
+    ),
     "compose": (
         *_CONTAINERS,
         "contrib/docker/*.yaml",
@@ -43,7 +52,7 @@ CONCERNS = {
         "tests/vm/kubernetes.py",
     ),
 }
-"""The files whose change needs each part. The part ``systemd`` always runs."""
+"""The files whose change needs each part."""
 
 
 def _code_of(source: str) -> str:
@@ -83,11 +92,10 @@ def choose_parts() -> list[str]:
     with tempfile.TemporaryDirectory() as released:
         export(commit, Path(released))
         reasons = {part: changed(part, Path(released), REPOSITORY) for part in CONCERNS}
-    print("systemd is always needed")
     for part, paths in reasons.items():
         verdict, what = ("needed", ", ".join(paths)) if paths else ("not needed", "none")
         print(f"{part} is {verdict}; its changes since {version}: {what}", flush=True)
-    return ["systemd", *filter(reasons.get, reasons)]
+    return [*filter(reasons.get, reasons)]
 
 
 if __name__ == "__main__":

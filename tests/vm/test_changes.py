@@ -1,4 +1,4 @@
-"""Which changes need the machines for Compose and Kubernetes."""
+"""Which changes need which virtual machine."""
 
 import re
 import tempfile
@@ -29,21 +29,23 @@ class ChangeTests(SynchronousTestCase):
         self.patch(changes, "export", lambda _, root: write(root, before))
         with redirect_stdout(StringIO()) as said:
             parts = changes.choose_parts()
-        self.assertEqual(said.getvalue().count(path), len(parts) - 1)
+        self.assertEqual(said.getvalue().count(path), len(parts))
         return " ".join(parts)
 
     def test_changes(self):
         for *change, parts in (
-            (MANIFEST, "image: kvtwist:0.9.0", "image: kvtwist:0.10.0", "systemd"),
-            (MANIFEST, "replicas: 3", "replicas: 5", "systemd kubernetes"),
-            (MANIFEST, None, "replicas: 3", "systemd kubernetes"),
-            (MANIFEST, "replicas: 3", None, "systemd kubernetes"),
-            (GUIDE, "Run:\n```sh\nup\n```\n", "Type:\n```sh\nup\n```\nDone.", "systemd"),
-            (GUIDE, "```sh\nup\n```", "```sh\ndown\n```", "systemd compose"),
+            (MANIFEST, "image: kvtwist:0.9.0", "image: kvtwist:0.10.0", ""),
+            (MANIFEST, "replicas: 3", "replicas: 5", "kubernetes"),
+            (MANIFEST, None, "replicas: 3", "kubernetes"),
+            (MANIFEST, "replicas: 3", None, "kubernetes"),
+            (GUIDE, "Run:\n```sh\nup\n```\n", "Type:\n```sh\nup\n```\nDone.", ""),
+            (GUIDE, "```sh\nup\n```", "```sh\ndown\n```", "compose"),
+            ("contrib/systemd/kvtwist.service", "a", "b", "systemd"),
+            ("docs/operations/upgrades.md", "```\na\n```", "```\nb\n```", "systemd"),
             ("kvtwist/tap.py", "a", "b", "systemd compose kubernetes"),
-            ("kvtwist/tap.py", "def f():\n a = 1", "def f():\n 'x'\n a = 1 # y\n 'z'", "systemd"),
+            ("kvtwist/tap.py", "def f():\n a = 1", "def f():\n 'x'\n a = 1 # y\n 'z'", ""),
             ("kvtwist/tap.py", "a = '# x'", "a = '# y'", "systemd compose kubernetes"),
-            ("kvtwist/core/ring.py", "a", "b", "systemd"),
+            ("kvtwist/core/ring.py", "a", "b", ""),
         ):
             self.assertEqual(self.parts(*change), parts, change)
 
@@ -52,9 +54,9 @@ class ChangeTests(SynchronousTestCase):
         self.assertEqual([each for each in patterns if not any(REPOSITORY.glob(each))], [])
 
     def test_each_guide_that_a_part_runs_concerns_it(self):
-        """The machine for systemd runs the commands that all parts share."""
         for part, patterns in changes.CONCERNS.items():
             source = (REPOSITORY / f"tests/vm/{part}.py").read_text()
             guides = re.findall(r'block\(\s*"(.*?)"', source)
             self.assertIn(f"operations/{part}.md", guides)
-            self.assertEqual({f"docs/{each}" for each in guides} - {*patterns}, set())
+            covered = {path for each in patterns for path in REPOSITORY.glob(each)}
+            self.assertEqual({REPOSITORY / "docs" / each for each in guides} - covered, set())
