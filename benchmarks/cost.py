@@ -68,7 +68,7 @@ def on_disk(_: Sequence[str]) -> None:
 
     with SimulatedCluster() as cluster:
         client = cluster.client()
-        print(json.dumps(cluster.run(measure(client, hasattr(client, "transaction")))))
+        print(json.dumps(cluster.run(measure(client, has_transactions=True))))
 
 
 def in_memory(ports: Sequence[str]) -> None:
@@ -133,7 +133,7 @@ def main() -> None:
     parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     parser.add_argument("--rounds", type=int, default=12, help="the median counts (12)")
     parser.add_argument("--instructions", action="store_true", help="count instructions, not time")
-    parser.add_argument("--only", choices=CLUSTERS, help="disk needs release 0.1.0 or later")
+    parser.add_argument("--only", choices=CLUSTERS, help="measure only this kind of cluster")
     parser.add_argument("--once", nargs="+", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.once:

@@ -3,7 +3,7 @@
     python -m harness.crowd_load PEERS
 
 Like ``peers/etcdload``, it reads ``fill``, and ``crowd`` with the fields of a `Load`, which it
-answers with `Counts`. It also runs with the client of 0.7.0.
+answers with `Counts`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Workers of a queue, each with a client of its own: ``python -m harness.queue_load PEERS``.
 
-It uses only the calls of 0.3.0. It answers ``fill N`` after so many puts, ``start N COUNTER`` once
-so many workers wait, ``put N PER_SECOND`` and ``run SECONDS`` with the jobs done meanwhile, and
-``stop`` when the workers have ended.
+It answers ``fill N`` after so many puts, ``start N COUNTER`` once so many workers wait,
+``put N PER_SECOND`` and ``run SECONDS`` with the jobs done meanwhile, and ``stop`` when the workers
+have ended.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Names the cluster and the amount before a command destroys data, and asks the person.
 
-Nothing shows whether a person is at a terminal. So a command that release 0.4.0 ran without a
-question goes ahead after a countdown (`kvtwist.cli.countdown`), except in ``kvcli shell``.
+Nothing shows whether a person is at a terminal. So a command that scripts may run without
+``--yes`` goes ahead after a countdown (`kvtwist.cli.countdown`), except in ``kvcli shell``.
 """
 
 from __future__ import annotations

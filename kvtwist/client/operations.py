@@ -1,25 +1,5 @@
-"""Where programs of earlier releases import these from."""
+"""Stored pickles name this module for these classes, so the path must stay importable."""
 
-from kvtwist.api.operations import (
-    Condition,
-    Consistency,
-    Delete,
-    Duration,
-    Get,
-    Increment,
-    Operation,
-    Put,
-    Touch,
-)
+from kvtwist.api.operations import Condition, Delete, Get, Increment, Put, Touch
 
-__all__ = [
-    "Condition",
-    "Consistency",
-    "Delete",
-    "Duration",
-    "Get",
-    "Increment",
-    "Operation",
-    "Put",
-    "Touch",
-]
+__all__ = ["Condition", "Delete", "Get", "Increment", "Put", "Touch"]

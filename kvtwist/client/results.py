@@ -1,5 +1,5 @@
-"""Where programs of earlier releases import these from."""
+"""Stored pickles name this module for `Record`, so the path must stay importable."""
 
-from kvtwist.api.records import BatchResult, Record
+from kvtwist.api.records import Record
 
-__all__ = ["BatchResult", "Record"]
+__all__ = ["Record"]

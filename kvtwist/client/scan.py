@@ -1,6 +1,5 @@
-"""Where programs of earlier releases import these from."""
+"""Stored pickles name this module for `Item`, so the path must stay importable."""
 
 from kvtwist.api.records import Item
-from kvtwist.kv.scan import Scan
 
-__all__ = ["Item", "Scan"]
+__all__ = ["Item"]

@@ -1,5 +1,5 @@
-"""Where programs of earlier releases import these from."""
+"""Stored pickles name this module for `Change`, so the path must stay importable."""
 
-from kvtwist.kv.watching.watch import Change, Watch
+from kvtwist.api.records import Change
 
-__all__ = ["Change", "Watch"]
+__all__ = ["Change"]

@@ -1,4 +1,4 @@
-"""Where programs of earlier releases import the result of ``Client.topology()`` from."""
+"""Stored pickles name this module for `PartitionMap`, so the path must stay importable."""
 
 from kvtwist.core.cluster.partition_map import PartitionMap
 

@@ -58,8 +58,8 @@ async def warn_unless_evicting(client: Client) -> None:
                         "the cache",
                         f"has the option EVICTABLE, but {leader.name} evicts nothing, so the cache"
                         " can fill the disks. Start all nodes with a bound, such as"
-                        " --evictable-bytes-max=256MiB. On gateways and on nodes before 0.11.0,"
-                        " which lack that option, give each entry a timeout",
+                        " --evictable-bytes-max=256MiB. On gateways, which lack that option,"
+                        " give each entry a timeout",
                     )
             return
         await state.pause(RETRY_SECONDS)

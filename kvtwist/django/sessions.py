@@ -31,7 +31,7 @@ class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
 
     key_prefix = "session:"
     key_salt = "django.core.signing"
-    """Prefix and salt are those of the example of 0.1.0, so both read each other's sessions."""
+    """Stored sessions are signed with this salt, so another one would end them all."""
 
     _session_key: str | None
 
@@ -91,9 +91,7 @@ class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
         return float(loaded.get_expiry_age())
 
     def _get_new_session_key(self) -> str:
-        """`create` has the default `exists` as its condition, so only a subclass is asked."""
-        if type(self).exists is not SessionStore.exists:
-            return str(super()._get_new_session_key())
+        """Skip Django's call of `exists`, because the write of `create` has that condition."""
         return SessionFallbacks._get_new_session_key(self)
 
     def _validate_session_key(self, key: Any) -> bool:

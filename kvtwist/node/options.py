@@ -198,7 +198,8 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         None,
         "Keep the cluster version from rising above this, so that an upgrade can be rolled "
-        "back. See docs/operations/upgrades.md.",
+        "back. A value below 5 counts only while this node is connected, and one below 4 "
+        "disables transactions. See docs/operations/upgrades.md.",
         whole_number("cluster-version-max", 1),
     ],
     [

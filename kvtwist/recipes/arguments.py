@@ -47,8 +47,8 @@ def checked_count(name: str, number: int, highest: int) -> int:
 def warn_if_evictable(kv: KV, what: str, name: bytes) -> None:
     """Log the first *what* of this process whose keys the nodes could evict.
 
-    It is not refused, because the name is safe on nodes without a bound, where released programs
-    may use it. Its helper keys continue with a colon.
+    It is not refused, because the name is safe on nodes without a bound. Its helper keys continue
+    with a colon.
     """
     if (kv.prefix + name + b":").startswith(EVICTABLE_PREFIX) and what not in _warned:
         _warned.add(what)

@@ -168,8 +168,8 @@ class Recipes:
 
         It lists those that were used in the last 30 days, and that your certificate may read.
 
-        :param scan_all: if true, read all keys with the prefix. That also finds older queues, and
-            those that only clients of early releases use.
+        :param scan_all: if true, read all keys with the prefix. That also finds queues that were
+            not used for longer.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         counting = self._queue_stats(checked_bytes("prefix", prefix), scan_all, inf)

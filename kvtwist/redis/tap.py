@@ -65,7 +65,7 @@ Each option can also come from the environment (KVREDIS_ADDR=:6379) or from --co
         ["password-file", None, None, "A file with the password for Redis clients.", read_path],
         *limit_parameters(Limits),
     ]
-    refuses_unknown_variables = False  # 0.2.0 ran beside any variable with this prefix
+    refuses_unknown_variables = False
 
     config: ProxyConfig
     tls: ServerTls | None

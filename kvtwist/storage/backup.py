@@ -30,7 +30,7 @@ from kvtwist.errors import ConfigurationError, StoreDamaged
 
 FORMAT = 2
 POLICY_FORMAT = 3
-"""Only for a file with the piece *c*. Releases up to 0.3.0 refuse it."""
+"""Only for a file with the piece *c*."""
 OLD_FORMAT = 1
 """It differs only in the streams of the partitions (`kvtwist.storage.offline.legacy.records`)."""
 PIECE_BYTES_MAX = 1 << 20
@@ -44,7 +44,7 @@ _TRAILER = Struct(">IQ32s")
 _HEADER, _BEGIN, _DATA, _END_PARTITION, _LAST = b"h", b"p", b"d", b"e", b"t"
 _POLICY = b"c"
 _POLICY_MARK = " policy="
-"""The policy is the end of ``software``, because earlier releases refuse any other field."""
+"""The policy is the end of ``software``."""
 _CHECKSUM_BYTES = 32
 
 
@@ -56,7 +56,7 @@ class BackupHeader:
     :ivar replicas: a restored cluster may have another number, and another ``tokens_per_member``.
     :ivar created_ms: when the backup began, by the wall clock, in ms since 1970.
     :ivar software: the kvtwist version that wrote it.
-    :ivar policy: ``None`` if the backup does not say, as up to release 0.3.0.
+    :ivar policy: ``None`` if the backup does not say.
     """
 
     cluster_id: str

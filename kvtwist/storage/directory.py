@@ -58,7 +58,7 @@ MIGRATING = 0
 """The format of a database that ``kvcli migrate`` has not finished. Every release refuses it."""
 _EPOCH_BYTES = 8
 _POLICY = "policy, which needs a kvtwist after 0.3.0"
-"""Earlier releases would bootstrap with another map. They refuse this field, and print its name."""
+"""The name of a stored field, so it must not change."""
 
 
 class NeedsMigration(ConfigurationError):

@@ -19,16 +19,15 @@ bytes, big-endian::
     0xFF L identity                      the lineage of a data directory
                                          (`kvtwist.core.cluster.lineage`)
     0xFF M identity                      that member has diverged from this node, and why
-    0xFF M ! identity                    that member's accusation keeps this node from voting.
-                                         Releases up to 0.5.0 take it for a former member's key
+    0xFF M ! identity                    that member's accusation keeps this node from voting
     0xFF R                               the directory is an old copy, and waits to be replaced
 
 If the partitions share a log, only the first of them has ``h``, ``b`` and ``l``. Each keeps the
 other kinds under its own id, and all their states are at one index.
 
-Only a group whose state has version 2 has items. Earlier releases refuse that state.
+Only a group whose state has version 2 has items.
 
-Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.
+Keys that begin with 0xFF are optional.
 
 The *data version* changes when a snapshot replaces the group's data (R13). Each replica counts its
 own. It has nothing to do with the partition's generation, which all replicas share.

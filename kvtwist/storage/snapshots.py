@@ -79,7 +79,7 @@ def snapshot_ends(group: int) -> list[bytes]:
 
 
 def backup_of(state: StateView) -> StateView:
-    """What a backup has of *state*: nothing of transactions, so that release 0.1.0 reads it.
+    """What a backup has of *state*: nothing of transactions.
 
     The sessions can have their answers. A restore leaves out all sessions anyway.
     """

@@ -630,7 +630,7 @@ class PassedOnTests(CommandLineTestCase):
         run_local = mock.Mock()
         self.patch(local, "run_local", run_local)
         self.assertEqual(self.kvcli("local"), (0, "", ""))
-        options = ("--port=65531", "--memory", "--verbose", "--fresh", "--http=0")
+        options = ("--port=65531", "--memory", "--verbose", "--fresh", "--dashboard-port=0")
         options += ("--evictable-bytes-max=1MiB",)
         self.assertEqual(
             self.kvcli("local", "5", *options, "--replicas=5", "--partitions=16"), (0, "", "")
@@ -648,7 +648,7 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual(run_local.mock_calls, expected)
 
     def test_local_http(self) -> None:
-        """A bare ``--http`` starts the proxy. With a port it keeps its released meaning."""
+        """``--http`` starts the proxy, and takes no value."""
         run_local = mock.Mock()
         self.patch(local, "run_local", run_local)
         for words, page_port, proxies in (
@@ -656,17 +656,14 @@ class PassedOnTests(CommandLineTestCase):
             ("--http --redis 3", 8101, {HTTP: 8500, REDIS: 6379}),
             ("--http --dashboard-port 7", 7, {HTTP: 8500}),
             ("--http-port 9 --dashboard-port=0", 0, {HTTP: 9}),
-            ("--http 9000", 9000, {}),
-            ("--http=9000 --http", 9000, {HTTP: 8500}),
+            ("--http 3", 8101, {HTTP: 8500}),
         ):
             status, _, said = self.kvcli("local", *words.split())
             got = run_local.call_args.kwargs
             self.assertEqual((status, got["page_port"], got["proxies"]), (0, page_port, proxies))
-            self.assertEqual("--http-port" in said, page_port == 9000, words)
-        self.assert_usage_error("local", "--http", "3", says="kvcli local 3 --http")
-        self.assert_usage_error("local", "--http=90", "--dashboard-port=91", says="only one")
-        for wrong in ("", "x", "65536"):
-            self.assert_usage_error("local", f"--http={wrong}", says="--http")
+            self.assertEqual(said, "")
+        self.assert_usage_error("local", "--http=9000", says="does not take a value")
+        self.assert_usage_error("local", "--http", "9000", says="9000 is not in the range")
 
 
 async def _counted(*_: object, **__: object) -> Counted:

@@ -3,25 +3,9 @@
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Get
-from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.wire.commands import ObserveKeys
 from tests.durable import DurableCase
-
-
-class FromALaterRelease(ObserveKeys):
-    """No node has a responder for it."""
-
-
-def as_old_nodes(case, *names):
-    """These nodes, or all, answer `ObserveKeys` as 0.2.0 does."""
-    call = Route.call
-
-    def renamed(route, command, *rest):
-        is_unknown = command is ObserveKeys and (not names or route.member in names)
-        return call(route, FromALaterRelease if is_unknown else command, *rest)
-
-    case.patch(Route, "call", renamed)
 
 
 class AtomicReadCase(DurableCase):

@@ -18,7 +18,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.wire.commands import ObserveKeys
-from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
+from tests.client.atomic_reads import AtomicReadCase
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 
 
@@ -73,11 +73,6 @@ class ReadTests(AtomicReadCase):
         self.result(self.client.batch(Put(beside, "1"), Delete(beside)))
         self.let_pass(self.a, self.b)
         self.assertEqual(self.successResultOf(reading), (None, None))
-
-    def test_an_old_leader(self):
-        as_old_nodes(self, "node-2")
-        self.put(self.b, "1")
-        self.assertEqual(self.values(self.read(self.a, self.b)), [None, b"1"])
 
     def test_cut_links(self):
         for one, seconds_max in (ip_of(1), 0.1), (CLIENT_IP, 1):
@@ -164,7 +159,7 @@ class OneRoundTests(AtomicReadCase):
         self.put(self.a, "1")
         self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 1])
 
-    def test_nodes_of_earlier_releases(self):
+    def test_answers_without_log_indexes(self):
         answer = ObserveRequests._answer
         self.patch(ObserveRequests, "_answer", lambda *all: answer(*all) | {"log_indexes": None})
         self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 2])

@@ -6,9 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.cluster_clock import combine
-from kvtwist.service import parts
 from kvtwist.testing import SimulatedCluster
-from kvtwist.wire import commands
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCluster
 from tests.engines.gateways import Gateways
@@ -50,16 +48,7 @@ class Case(SynchronousTestCase):
 
 
 class ReplicaTests(Case):
-    def start(self, size=3, old=()):
-        responders = parts._responders
-
-        def without_clock(assembly, *rest):
-            found = responders(assembly, *rest)
-            if assembly.shared.cluster.me.name in old:
-                del found[commands.ReadClock]
-            return found
-
-        self.patch(parts, "_responders", without_clock)
+    def start(self, size=3):
         self.cluster = DurableCluster(size, 2)
         self.network = self.cluster.network
         self.cluster.found()
@@ -111,19 +100,6 @@ class ReplicaTests(Case):
         self.assertLess(seconds, 5)
         self.assertTrue(-0.03 < low <= 0 <= high < 0.03, (low, high))
         self.assert_right(0.1)
-
-    def test_one_old_node(self):
-        self.start(old=["node-1"])
-        self.kv = self.cluster.client(1)  # it has yet to connect to the others
-        self.assert_right(0.1)
-        self.cluster.crash(2)
-        self.assertIsNone(self.read()[0])
-
-    def test_two_old_nodes(self):
-        self.start(old=["node-1", "node-2"])
-        self.cut_off(3)
-        bounds, seconds = self.read()
-        self.assertEqual((bounds, seconds < 0.1), (None, True))
 
     def test_outage(self):
         self.start()

@@ -342,18 +342,6 @@ class RequestTests(DjangoCase):
         key, calls = self.calls(log_in)
         self.assertEqual((SessionStore(key)["user"], calls), ("alice", ["batch", "batch"]))
 
-    def test_a_subclass_can_say_that_a_new_key_exists(self):
-        asked = []
-
-        class Migrating(SessionStore):
-            def exists(self, session_key):
-                asked.append(session_key)
-                return len(asked) == 1
-
-        session = Migrating()
-        session.create()
-        self.assertEqual(asked[1:], [session.session_key])
-
     def test_a_new_session_never_takes_the_key_of_another(self):
         first, second = SessionStore(), SessionStore()
         keys = ["a" * 32, "a" * 32, "b" * 32]

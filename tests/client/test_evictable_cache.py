@@ -108,15 +108,15 @@ class WarningTests(DurableCase):
     size, partitions = 3, 8
 
     def setUp(self):
-        self.old, status = set(), StatusResponders._status
+        self.unbounded, status = set(), StatusResponders._status
 
-        def of_release(*arguments):
+        def without_bound(*arguments):
             answer = status(*arguments)
-            if answer["name"] in self.old:
+            if answer["name"] in self.unbounded:
                 del answer["evictable_bytes_max"]
             return answer
 
-        self.patch(StatusResponders, "_status", of_release)
+        self.patch(StatusResponders, "_status", without_bound)
         self.patch(eviction_check, "_warned", set())
         self.start_cluster()
         self.lines = []
@@ -138,14 +138,14 @@ class WarningTests(DurableCase):
 
     def test_one_warning_names_a_leader_that_does_not(self):
         leader = self.result(self.client.topology()).leaders[0]
-        self.old.add(leader.name)
+        self.unbounded.add(leader.name)
         for _ in range(2):
             self.result(self.check(self.client))
         (line,) = self.lines
         self.assertRegex(line, f"{leader.name} evicts nothing.* --evictable-bytes-max")
 
     def test_an_outage_only_delays_the_check(self):
-        self.old.update(each.name for each in self.result(self.client.topology()).members)
+        self.unbounded.update(each.name for each in self.result(self.client.topology()).members)
         with ExitStack() as cuts:
             for number in (1, 2, 3):
                 cuts.enter_context(self.cluster.network.cut(CLIENT_IP, ip_of(number)))

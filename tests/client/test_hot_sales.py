@@ -259,7 +259,6 @@ class FullDiskTests(SaleCase):
 
 class OutageTests(SaleCase):
     copies = 1
-    resent_after_a_stall = 21
 
     def sell_with_dead(self, callers, dead, seconds=5):
         orders = [self.order(self.c if n in dead else self.b) for n in range(callers)]
@@ -369,7 +368,7 @@ class OutageTests(SaleCase):
         self.cluster.run(1.8)
         late.callback(None)
         self.assert_sold(calls)
-        self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], self.resent_after_a_stall))
+        self.assertEqual((self.sent[:2], sum(self.sent[2:])), ([3, 21], 21))
 
     def test_calls_are_separated_at_once_when_the_outage_is_known(self):
         self.get(self.c)
@@ -393,36 +392,6 @@ class OutageTests(SaleCase):
     def test_a_stalled_disk_fails_only_its_own_calls(self):
         self.cluster.disks[3].quality = DiskQuality(sync_seconds=60)
         self.assert_sold(self.sell_with_dead(8, [3]), {3: Unavailable})
-
-
-class OldNodeTests(SaleCase):
-    """The errors of nodes up to 0.7.0 name neither the missing votes nor the locked key."""
-
-    copies = 1
-    sell_with_dead = OutageTests.sell_with_dead
-    test_a_dead_partition = OutageTests.test_a_suspect_partition_stays_out_until_it_is_back
-    test_a_stalled_disk = OutageTests.test_a_stalled_disk_fails_only_its_own_calls
-    test_slow_disks = SharingTests.test_slow_disks
-    leave_locked = SharingTests.leave_locked
-    test_a_locked_key = SharingTests.test_a_locked_own_key_fails_only_its_call
-    test_a_burst = SharingTests.test_a_burst_with_a_short_timeout_beside_a_locked_own_key
-    test_shared_locks = SharingTests.test_shared_locks_on_own_keys_fail_only_their_calls
-
-    def setUp(self):
-        super().setUp()
-        for error in (Unavailable, KeyLocked):
-            self.patch(error, "_optional_details", ())
-
-
-class Version3Tests(OutageTests):
-    """There the coordinator locks its keys too, so an abort waits for the attempt's decision."""
-
-    resent_after_a_stall = 0
-
-    def found(self):
-        start = self.cluster.start_node
-        self.cluster.start_node = partial(start, cluster_version_max=3)
-        super().found()
 
 
 class GatewayTests(HotKeyCase):

@@ -378,9 +378,9 @@ class FairnessTests(LockCase):
         self.assertIsNone(self.get(CLAIM))
 
     def test_a_client_without_claims(self) -> None:
-        """A client of 0.1.0 only adds the key. Then the claimant waits for it."""
+        """Another client only adds the key. Then the claimant waits for it."""
         _, first, _ = self.queue()
-        self.result(self.client.batch(Delete(KEY), Put(KEY, "old client", ttl_seconds=10)))
+        self.result(self.client.batch(Delete(KEY), Put(KEY, "no claimant", ttl_seconds=10)))
         self.cluster.run(5.0)
         self.assertNoResult(first)
         self.result(self.client.delete(KEY))

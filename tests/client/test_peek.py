@@ -10,7 +10,6 @@ from kvtwist.core.state.scan import RECORDS_MAX, ScanPage, ScanRange
 from kvtwist.errors import MalformedRequest
 from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.wire import commands
-from tests.client.test_scan import without_commands
 from tests.cluster import MemoryCluster
 from tests.engines.gateways import Gateways
 from tests.recipes.case import RecipeCase, simulated, start
@@ -53,12 +52,6 @@ class MemoryTests(Pages, SynchronousTestCase):
         cluster = MemoryCluster(1)
         cluster.found()
         self.network, self.kv = cluster.network, cluster.client()
-
-
-class OldNodeTests(MemoryTests):
-    def setUp(self):
-        without_commands(self, commands.ScanMany)
-        super().setUp()
 
 
 class GatewayTests(Pages, SynchronousTestCase):

@@ -2,7 +2,6 @@
 
 from twisted.internet.defer import fail
 
-from kvtwist.core import rights
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.kv.kv import KV
@@ -76,8 +75,6 @@ class IndexTests(RecipeCase):
 
         self.assertEqual(left_by(b"own", (), (b"own",)), 0)
         self.assertEqual(left_by(b"read", (b"read",), ()), 1)
-        self.patch(rights, "INDEX_PREFIX", b"")  # as nodes of 0.3.0
-        self.assertEqual(left_by(b"old", (), (b"old",)), 1)
 
 
 class CommandTests(ClusterCommandTestCase):

@@ -21,7 +21,7 @@ from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.status.status import status_object
 from kvtwist.endpoint import Dialer, OneProtocol
-from kvtwist.errors import Forbidden, NotDone, UnknownCommand
+from kvtwist.errors import Forbidden, NotDone, Refused
 from kvtwist.kv.sending.maps import Maps
 from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.node.port.tunnels import Tunnels
@@ -303,10 +303,10 @@ class StatusTests(ReachCase):
         self.assert_works(self.cluster.client(1))
 
     def without_tunnels(self):
-        def unknown(*_):
-            raise UnknownCommand("there is no command 'Tunnel' here")
+        def refuse(*_):
+            raise Refused("no tunnel")
 
-        self.patch(Tunnels, "_tunnel", unknown)
+        self.patch(Tunnels, "_tunnel", refuse)
         self.found()
         self.wall(2, 3)
 

@@ -10,15 +10,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Item
 from kvtwist.core.state.scan import EXPIRED_MAX
-from kvtwist.errors import Unavailable, UnknownCommand
+from kvtwist.errors import Unavailable
 from kvtwist.kv import scan as client_scan
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.serving import range_reads
 from kvtwist.node.requests import page_answers
-from kvtwist.service import parts
 from kvtwist.testing.memory_engine import MemoryView
-from kvtwist.wire import commands
 from kvtwist.wire.pages import ANSWER_BYTES_MAX
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster
@@ -27,18 +25,6 @@ from tests.inside import partitions_of, tallies_of
 
 async def items_of(client: Client, *arguments: Any, **options: Any) -> list[Item]:
     return [item async for item in client.scan(*arguments, **options)]
-
-
-def without_commands(case, *unknown):
-    """Nodes that start from now on are as old as that."""
-    before = parts._responders
-
-    def older(*arguments):
-        return {
-            command: each for command, each in before(*arguments).items() if command not in unknown
-        }
-
-    return case.patch(parts, "_responders", older)
 
 
 class ScanCase(SynchronousTestCase):
@@ -341,33 +327,6 @@ class ManyPartitionsTests(ScanCase):
         self.result(self.client.put_many(dict.fromkeys(keys, "")))
         self.assertEqual(self.keys(), keys)
         self.assertEqual(self.keys(reverse=True, limit=400), keys[::-1][:400])
-
-
-class OldNodeTests(ScanCase):
-    def test_0_3_0(self):
-        """The client folds and counts, and reads only one page of a folder."""
-        without_commands(self, commands.ScanMany)
-        self.cluster = MemoryCluster(2, partitions=64)
-        self.cluster.found()
-        self.client = self.cluster.client()
-        keys = [b"a", *(b"b/{t}%04d" % at for at in range(3000)), b"c/d"]
-        self.result(self.client.put_many(dict.fromkeys(keys, "")))
-        self.assertEqual((self.keys(), self.keys(reverse=True)), (keys, keys[::-1]))
-        self.assertEqual(self.result(self.client.count()), len(keys))
-        tallies = [tallies_of(each).by_label["Scan"] for each in self.cluster.nodes.values()]
-        before = sum(each.count for each in tallies)
-        self.assertEqual(self.keys(separator="/"), [b"a", b"b/", b"c/"])
-        self.assertEqual(sum(each.count for each in tallies) - before, 64 + 1)
-
-    def test_reverse(self) -> None:
-        """The error says what to upgrade."""
-        without_commands(self, commands.ScanMany, commands.ScanReverse)
-        self.cluster = MemoryCluster(1)
-        self.cluster.found()
-        self.client = self.cluster.client()
-        error = self.assertRaises(UnknownCommand, self.scan, reverse=True)
-        self.assertRegex(str(error), r":\d+ cannot scan in reverse: upgrade all nodes")
-        self.assertEqual(self.scan(), [])
 
 
 class TurnTests(DurableCase):

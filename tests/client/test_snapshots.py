@@ -1,26 +1,20 @@
-"""Snapshots of a prefix: under writers that never pause, expiry, lost histories and old nodes."""
+"""Snapshots of a prefix: under writers that never pause, expiry and lost histories."""
 
-from itertools import count, islice
+from itertools import count
 
 from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Delete, Increment, Put, Touch
-from kvtwist.core.cluster.groups import group_of
-from kvtwist.core.ring import partition_of
-from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.kv import kv as client_module
-from kvtwist.kv.sending.scan_pages import ScanPages
 from kvtwist.kv.snapshots.copy import PLAIN_ROUNDS
 from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
-from kvtwist.wire import commands
 from kvtwist.wire.pages import range_arguments, ranges_of
-from tests.client.test_scan import ScanCase, items_of, without_commands
+from tests.client.test_scan import ScanCase
 from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.durable import DurableCluster
 from tests.inside import partitions_of, tallies_of
@@ -372,79 +366,3 @@ class ShortHistoryTests(SnapshotCase):
         self.result(self.writer.put_many({b"p/l%03d" % at: bytes(130_000) for at in range(100)}))
         (found,), _ = self.under(1, lambda *_: self.flood(3), self.snapshot, times=1)
         self.assertEqual(len(found), 100 + len(KEYS))
-
-
-class OldNodeTests(SnapshotCase):
-    """One of three nodes runs 0.3.0."""
-
-    def make_cluster(self):
-        cluster = DurableCluster(3, partitions=8)
-        start_node = cluster.start_node
-
-        def start_old(number, **changes):
-            unknown = commands.ScanMany, commands.ReadChanges, commands.HoldRanges
-            patch = without_commands(self, *unknown[: 3 * (number == 1)])
-            node = start_node(number, **changes)
-            patch.restore()
-            return node
-
-        cluster.start_node = start_old
-        return cluster
-
-    def test_a_key_that_has_come_and_gone(self):
-        key, rounds = self.cluster.key_of(1, "p/token"), []
-
-        async def blink():
-            await self.writer.put(key, "")
-            await self.writer.delete(key)
-
-        async def change():
-            rounds.append(await self.writer.put(key, "1"))
-
-        self.before_rounds(blink, change)
-        self.assertEqual(self.snapshot(), dict.fromkeys(KEYS, b"0") | {key.encode(): b"1"})
-        self.assertEqual(len(rounds), 1)
-
-    def test_a_key_that_comes_and_goes_behind_its_lock(self):
-        """One transaction is decided before the second scan, and one runs between its pages."""
-        old, first, second = (
-            self.cluster.key_of(n, f"p/{p}").encode() for n, p in ((1, "k"), (2, "a"), (2, "b"))
-        )
-        number = partition_of(old, 8)
-        more = (b"p/z%d" % at for at in count())
-        beside = (each for each in more if partition_of(each, 8) == partition_of(first, 8))
-        self.result(self.writer.put_many(dict.fromkeys(islice(beside, 1100), "")))  # two pages
-        late, submit, read = [], Partition.submit_write, ScanPages.read
-
-        def held_back(replica, command, callback):
-            if isinstance(command, Resolve) and replica.group == group_of(number):
-                return late.append((replica, command, callback))
-            return submit(replica, command, callback)
-
-        async def commit(*operations):
-            await self.writer.transaction(*operations)
-            await deferLater(self.reactor, 0.01)
-
-        async def between_pages(pages, trace, seconds, arguments, bounds):
-            if bounds.get(number) == old and late:
-                holding.restore()
-                while late:
-                    submit(*late.pop())
-                await commit(Put(second, ""), Delete(old))
-            return await read(pages, trace, seconds, arguments, bounds)
-
-        holding = self.patch(Partition, "submit_write", held_back)
-        self.patch(ScanPages, "read", lambda *arguments: start(between_pages(*arguments)))
-        self.before_rounds(lambda: commit(Put(first, ""), Put(old, "")))
-        self.assertEqual(self.snapshot().keys() & {old, first, second}, {first, second})
-
-    def test_other_writes_do_not_disturb(self):
-        found, _ = self.under(8, lambda n, _: self.writer.put(b"q%d" % n, ""), self.snapshot)
-        self.assertEqual([*found[0]], KEYS)
-
-    def test_the_error_says_what_to_do(self):
-        key = self.cluster.key_of(1, "p/hot")
-        self.before_rounds(*[lambda: self.writer.put(key, "")] * 1000)
-        scanning = start(items_of(self.client.with_timeout(0.2), "p/", snapshot=True))
-        error = self.assertRaises(Unavailable, self.result, scanning)
-        self.assertIn("upgrade all nodes", str(error))

@@ -152,7 +152,7 @@ class MemoryTests(Turns, TurnCase):
         self.flood()
         self.assertRaises(Compacted, self.result, self.turn(1))
 
-    def test_an_old_node_tells_all(self):
+    def test_a_node_that_gives_no_turns_tells_all(self):
         self.patch(watches, "takes_turns", lambda *_: False)
         heard = self.workers(3)
         self.result(self.kv.put("{q}a", "v"))

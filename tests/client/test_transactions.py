@@ -24,7 +24,6 @@ from kvtwist.kv.sending.request import Request
 from kvtwist.kv.updating.user_functions import Elsewhere
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire import commands
-from tests.client.atomic_reads import as_old_nodes
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 
@@ -72,10 +71,11 @@ class TransactionTests(Case):
         self.assertIsNone(self.get("n0"))
 
     def test_reading_has_no_unknown_outcome(self):
-        as_old_nodes(self)
         self.patch(Participants, "propose", lambda *_: Deferred())
         self.patch(Participants, "prepare", vote_for_anything)
         self.failure(OutcomeUnknown, self.client.transaction(Put("{alice}", ""), Get("{bob}")))
+        self.cluster.crash(2)
+        self.cluster.crash(3)
         self.failure(Unavailable, self.client.transaction(Get("alice"), Get("bob")))
 
     def test_batch_points_to_it(self):

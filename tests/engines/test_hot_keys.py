@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from random import Random
 
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
@@ -235,12 +234,6 @@ class UpdateTests(HotKeyCase):
     def test_a_shared_commit_has_a_version_for_each_call(self):
         versions = self.versions(100)
         self.assertEqual((versions, len(self.engine.sent)), (sorted({*versions}), 2))
-
-    def test_calls_take_turns_at_an_old_gateway(self):
-        maps = self.clients[0]._kv.runner.leaders.maps
-        maps.current = replace(maps.current, reserves_versions=False)
-        versions = self.versions(8)
-        self.assertEqual((versions, len(self.engine.sent)), (sorted({*versions}), 8))
 
     def test_too_few_reserved_versions(self):
         self.engine.advance = lambda _: self.dictionary.advance(0)

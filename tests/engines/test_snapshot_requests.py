@@ -7,7 +7,7 @@ from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Forbidden, MalformedRequest, TooLarge
 from kvtwist.kv import kv as client_module
 from kvtwist.wire import commands
-from tests.client.test_scan import items_of, without_commands
+from tests.client.test_scan import items_of
 from tests.engines.gateways import Gateways
 
 KEYS = [b"a/%d/%04d" % (folder, at) for folder in range(2) for at in range(600)]
@@ -41,12 +41,6 @@ class GatewayTests(SynchronousTestCase):
         self.assertEqual(self.gateways.network.result_of(self.client.count("a/")), len(KEYS))
         self.patch(client_module, "SNAPSHOT_BYTES_MAX", 1000)
         self.assertRaises(TooLarge, self.keys, snapshot=True)
-
-
-class OldGatewayTests(GatewayTests):
-    def setUp(self):
-        without_commands(self, commands.ScanMany, commands.ReadSnapshot)
-        super().setUp()
 
 
 class RequestTests(SynchronousTestCase):

@@ -10,7 +10,6 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvtwist.client import Client, Record
-from kvtwist.core.cluster import bootstrap
 from kvtwist.core.cluster.groups import META, group_of
 from kvtwist.core.cluster.version_floor import FLOOR_MAX, floor_of, with_floor
 from kvtwist.core.ring import partition_of
@@ -352,19 +351,6 @@ class FounderTests(RestoreCase):
         self.result(self.begin_backup())
         said = self.refusal([yesterdays, self.file, self.file])
         self.assertEqual(said.count("and this node from"), 2)
-
-    def test_a_founder_of_the_first_release(self) -> None:
-        """A founder that would not raise its versions founds no cluster with those that do."""
-        self.result(self.begin_backup())
-        cluster = self.new_cluster([self.file] * 3)
-        cluster.start_node(1)
-        cluster.start_node(2)
-        untagged = self.patch(bootstrap, "_FLOOR_TAG", "")
-        cluster.start_node(3)
-        untagged.restore()
-        cluster.run(5.0)
-        self.assertEqual([node.cluster.topology for node in cluster.nodes.values()], [None] * 3)
-        self.assertIn("it runs kvtwist 0.1.0", " ".join(cluster.nodes[1].cluster.waiting_for()))
 
     def test_another_number_of_partitions(self) -> None:
         """A restored node with another number of partitions does not start. The error says the

@@ -10,7 +10,7 @@ from kvtwist.cli.cluster.status import _disk, _missing
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.target import address_of
 from kvtwist.core.status.status import status_object
-from kvtwist.errors import StoreFailed, Unavailable, UnknownCommand
+from kvtwist.errors import StoreFailed, Unavailable
 from kvtwist.storage import layout
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.offline.salvage import Salvage, read_disk
@@ -71,7 +71,6 @@ class UncheckedTests(DurableCase):
     def test_clock(self):
         survey = self.survey(Unavailable("no answer"))
         self.assert_unknown(survey, "the state of node-1's clock is unknown: no answer")
-        self.assert_good(self.survey(UnknownCommand("an old release")))
 
     def test_salvage_without_the_meta_group(self):
         def warnings():

@@ -52,7 +52,7 @@ class EvictableNameTests(RecipeCase):
                 self.assertIsNotNone(await kv.get(name))
 
     @simulated
-    async def test_such_names_work_as_in_earlier_releases(self):
+    async def test_such_names_work(self):
         lines, kv = self.warnings(), self.kv.with_prefix("kvtwist-evictable:")
         async with kv.lock("a") as held, kv.semaphore("b", 1):
             await kv.queue("c").put("job", held=held)

@@ -1,6 +1,5 @@
 """Semaphores with more callers than permits. Their basics are in `test_elections`."""
 
-from contextlib import asynccontextmanager
 from random import Random
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -13,30 +12,6 @@ from tests.recipes.case import RecipeCase, simulated, together
 
 HOLD_SECONDS = 0.2
 PREFIX = "s:kvtwist-semaphore{s}:"
-
-
-@asynccontextmanager
-async def old_permit(kv, limit):
-    """The requests of release 0.3.0: any other key sends it to the gate, where it heeds none."""
-
-    async def take(heeds_waiters):
-        scan = kv.scan(PREFIX)
-        keys = {each.key.decode() async for each in scan}
-        permits = [f"{PREFIX}permit:{limit}:{number}" for number in range(limit)]
-        for key in () if heeds_waiters and keys - {*permits} else permits:
-            if key not in keys and await kv.add(key, "old", ttl_seconds=10):
-                return key, None
-        return None, scan.cursor
-
-    key, _ = await take(heeds_waiters=True)
-    if key is None:
-        async with kv.lock(PREFIX + "gate", ttl_seconds=3):
-            while not (taken := await take(heeds_waiters=False))[0]:
-                async with kv.watch(PREFIX + "permit:", after=taken[1]) as changes:
-                    await anext(changes)
-            key = taken[0]
-    yield
-    await kv.delete(key)
 
 
 class CrowdCase(RecipeCase):
@@ -99,24 +74,6 @@ class UtilisationTests(CrowdCase):
 
     def test_a_long_line(self):
         self.check(4, callers=64, clients=8, seconds=1)
-
-
-class OldClientTests(CrowdCase):
-    @simulated
-    async def test_neither_side_starves(self):
-        takers = [lambda: old_permit(self.other, 2)] * 3 + [lambda: self.kv.semaphore("s", 2)] * 3
-        utilisation, waits = await self.crowd(2, takers, 6)
-        self.assertGreater(utilisation, 0.7)
-        self.assertLess(max(waits), 2)
-
-    @simulated
-    async def test_a_waiter_that_loses_each_race(self):
-        network, slow = self.cluster.network, self.hosts[self.kv]
-        usual = network.delay_seconds
-        self.patch(network, "delay_seconds", lambda *ips: usual(*ips) + 0.02 * (slow in ips))
-        takers = [lambda: old_permit(self.other, 1)] * 3 + [lambda: self.kv.semaphore("s", 1)]
-        _, waits = await self.crowd(1, takers, 8)
-        self.assertLess(max(waits), 3)
 
 
 class LineTests(RecipeCase):

@@ -3,7 +3,6 @@
 from twisted.logger import capturedLogs
 
 from kvtwist.kv.transactions import Transaction
-from tests.client.atomic_reads import as_old_nodes
 from tests.redis.replies import NULL_ARRAY
 from tests.redis.simulated import ProxyTestCase
 
@@ -26,10 +25,6 @@ class ReadTests(ProxyTestCase):
         self.patch(Transaction, "_send", None)
         self.assert_reads(bytes(40_000))
         self.assert_reads(bytes(4 << 20))
-
-    def test_old_nodes(self):
-        as_old_nodes(self)
-        self.assert_reads(b"v")
 
     def test_a_refused_get_fails_no_other(self):
         refused, *rest = self.wait(self.caller.pipeline(["GET", b"k" * 5000], *["GET k"] * 8))

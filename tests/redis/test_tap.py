@@ -68,7 +68,7 @@ class OptionTests(SynchronousTestCase):
             self.assertEqual(self.parsed("--prefix=é:").config.databases.prefix, "é:".encode())
 
     def test_unknown_variable(self):
-        """0.2.0 has ignored it, so it must not stop a proxy."""
+        """It only causes a warning."""
         with (
             mock.patch.dict(os.environ, KVREDIS_TIMEOUTS="1"),
             mock.patch.object(sys, "__stderr__", io.StringIO()) as errors,

@@ -268,8 +268,6 @@ class CommandTests(SynchronousTestCase):
             {
                 "Hello": [
                     *names(commands.Hello.arguments)[:-3], "lineages?", "revoked?", "library?",
-                    "expected_identity?",
-                    "auth?",
                 ],
                 "Ping": [],
                 "Tunnel": ["is_here"],

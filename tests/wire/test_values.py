@@ -36,8 +36,7 @@ class ViewTests(SynchronousTestCase):
             self.assertRaises(ConfigurationError, read_view, write_view(VIEWS[0]) | changes)
 
     def test_without_restored(self) -> None:
-        """Without ``restored``, the node was not restored. Older releases do not send this
-        argument."""
+        """Without ``restored``, the node was not restored."""
         answer = write_view(VIEWS[1]) | {"restored": None}
         self.assertEqual(read_view(answer), VIEWS[0])
 

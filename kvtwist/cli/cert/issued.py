@@ -1,6 +1,6 @@
 """``issued.txt``: the list of all certificates of a CA, and of their revocations.
 
-Lines are only appended. Each has three fields, as the ``kvcli`` of every release expects::
+Lines are only appended. Each has three fields::
 
     SERIAL  DAY-OF-EXPIRY  URI
     SERIAL  revoked        URI

@@ -71,7 +71,7 @@ async def status(
 
 
 async def _finds_evictable_key(client: Client) -> bool:
-    """Look for one such key, because gateways and nodes of 0.10.0 do not report them."""
+    """Look for one such key, because gateways do not report them."""
     try:
         scan = client.with_timeout(LOOK_SECONDS).scan(EVICTABLE_PREFIX, limit=1, keys_only=True)
         return bool([each async for each in scan])

@@ -50,9 +50,8 @@ def run_restore(
     policy = header.policy
     if policy is None:
         printer.error(
-            "this backup has no revocations and settings, as none up to 0.3.0 has: the new cluster "
-            "accepts revoked certificates. Revoke them by their serial numbers, and repeat kvcli "
-            "cluster set (CHANGELOG.md#while-programs-or-nodes-of-030-remain)"
+            "this backup has no revocations and settings: the new cluster accepts revoked "
+            "certificates. Revoke them by their serial numbers, and repeat kvcli cluster set"
         )
     if printer.as_json:
         printer.object(

@@ -98,7 +98,7 @@ def queue_group() -> None:
 @click.option(
     "--scan-all",
     is_flag=True,
-    help="Also find queues that no client of 0.4.0 or later has used for 30 days. Reads all keys.",
+    help="Also find queues that no client has used for 30 days. Reads all keys.",
 )
 @json_too
 async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all: bool) -> int:

@@ -107,7 +107,7 @@ def own_name(name: bytes, prefix: bytes) -> bytes:
 async def _client_prefixes(client: Client | PartialScans, beginning: bytes) -> list[bytes]:
     """Return the client prefixes of the queues whose keys have this *beginning*.
 
-    It reads one key of each queue, because clients of 0.3.0 write no index.
+    It reads one key of each queue, because a queue may have no entry in the index.
     """
     found = set[bytes]()
     for hidden in (INDEX_PREFIX, b""):

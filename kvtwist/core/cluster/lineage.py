@@ -15,8 +15,7 @@ of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 by
 
 Under `served_id`, a table also has the runs in which a directory has *served*: it has applied a
 write that a client made during that run. Such a run has only its first sync, until the next process
-enters its end. Releases up to 0.5.0 store the entry and pass it on, as the lineage of a former
-member.
+enters its end.
 """
 
 from __future__ import annotations

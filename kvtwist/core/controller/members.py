@@ -245,7 +245,7 @@ def prefer_leaders(topology: Topology, place: str, seen: Seen) -> Topology:
                 f"leaders cannot be {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "
                 "name from kvcli member list"
             )
-        if topology.cluster_version < LEADERS_SINCE:  # an older leader would hand them back
+        if topology.cluster_version < LEADERS_SINCE:
             # Not `Unavailable`, which is reported as a missing majority.
             raise Refused(str(too_low(LEADERS_SINCE, topology.cluster_version, seen.supports)))
     return _with(topology, leaders=place)

@@ -54,7 +54,7 @@ class Facts:
     :ivar slow: those with slow disks or links, and those that are starved of CPU time.
     :ivar is_starved: whether the leader is.
     :ivar has_slow_link: whether the leader has.
-    :ivar replays: whether the replica of each replays. Members up to 0.9.0 do not report that.
+    :ivar replays: whether the replica of each replays. A member that has not reported is missing.
     :ivar flapping: those that have lately become silent again and again.
     """
 

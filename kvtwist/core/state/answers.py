@@ -227,7 +227,7 @@ Answer: TypeAlias = (
 )
 
 RESULTS_MAX: Final = 255
-"""Only a transaction has more results. Release 0.1.0 cannot read its answer."""
+"""Only a transaction has more results."""
 
 _COUNT: Final = Struct(">B")
 _LONG_COUNT = Struct(">H")

@@ -1,7 +1,7 @@
 """Recognizes the small writes that a program needs before it can delete data.
 
 They may use part of a low disk's reserve (`kvtwist.node.replication.room`). Nodes tell them by
-shape, so that clients of all releases gain. A client that imitates one gets no more than that part.
+shape. A client that imitates one gets no more than that part.
 """
 
 from __future__ import annotations
@@ -24,8 +24,6 @@ JOB_STEP_BYTES_MAX: Final = 32 << 10
 LOCK_BYTES_MAX: Final = 256
 LOCK_TTL_MS_MAX: Final = 60_000
 """Within these two limits, the ``add`` of any value may be a lock or an election."""
-_FENCES: Final = (b":job", b":claim")
-"""Release 0.3.0 fences a job by its claim."""
 
 
 def is_cleanup(command: Logged) -> bool:
@@ -49,7 +47,7 @@ def is_job_step(conditions: Sequence[VersionCondition], operations: Sequence[Ope
     """
     for condition in conditions:
         key = condition.key
-        if key.endswith(_FENCES) and QUEUE_MARK in key and condition.version != ABSENT:
+        if key.endswith(b":job") and QUEUE_MARK in key and condition.version != ABSENT:
             place = key[: key.rindex(b":") + 1]
             if any(each.key.startswith(place) for each in operations):
                 return size_bytes(conditions, operations) <= JOB_STEP_BYTES_MAX

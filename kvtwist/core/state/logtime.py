@@ -20,9 +20,8 @@ class LogClock:
 
     **Invariant:** stamps never go back, even if the clock does.
 
-    **Invariant:** stamps are higher than all that this leader has applied. Replicas of 0.7.0 and
-    older count their idle time (`kvtwist.node.replication.log.proposals.LogTimestamps`) anew only
-    if log time moves. Otherwise a new record could expire early when one of them leads next.
+    **Invariant:** stamps are higher than all that this leader has applied. So each new leader's
+    first command moves log time.
     """
 
     __slots__ = ("_base_ms", "_base_seconds", "_latest_ms")

@@ -14,7 +14,7 @@ chunks, and gives the data.
     checksum =  BLAKE2b-256 of everything before it
 
 Only version 3 has items (`kvtwist.core.state.transactions`). A partition that never took part in a
-transaction has none, and keeps version 2, which release 0.1.0 reads.
+transaction has none, and keeps version 2.
 
 Sessions are sorted by id, answers by seq, and records by key. So equal data gives equal streams,
 and the checksum is also a digest of the data. Replicas must agree on exactly what a snapshot

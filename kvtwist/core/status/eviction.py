@@ -53,7 +53,7 @@ def eviction_of(partition_map: PartitionMap, answers: _Answers) -> Eviction:
         _total(evicting, "evicted_oversized_keys"),
         others,
         [
-            *_not_evicting_notes(others, unable, partition_map.engine),
+            *_not_evicting_notes(others, partition_map.engine),
             *_bound_notes(evicting),
             *_oversized_notes(evicting, partition_map.settings.partitions),
         ],
@@ -64,15 +64,13 @@ def _total(answers: _Answers, field: str) -> int:
     return sum(each.get(field) or 0 for each in answers.values())
 
 
-def _not_evicting_notes(members: list[str], unable: list[str], engine: str) -> Iterator[str]:
-    """:param unable: those of *members* that do not have the option."""
+def _not_evicting_notes(members: list[str], engine: str) -> Iterator[str]:
     if engine:
         yield f"a gateway evicts nothing, so evictable keys can fill {engine}: give them short TTLs"
     elif members:
-        upgrade = f"upgrade {names(unable)} to 0.11.0 or later, and " if unable else ""
         yield (
             f"nothing is evicted in the partitions led by {names(members)}, so evictable keys can "
-            f"take all the room: {upgrade}give all nodes the same --evictable-bytes-max"
+            "take all the room: give all nodes the same --evictable-bytes-max"
         )
 
 

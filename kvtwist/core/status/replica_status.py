@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from kvtwist.core.controller.slow_links import DISTANCE_MS_MAX
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
-from kvtwist.core.raft.quorum import majority
 
 NO_REPLICA = 0
 STALL_MS = 2000
@@ -117,7 +116,6 @@ class ReplicaStatus:
     :ivar others: the other replicas of its configuration.
     :ivar stopped: why the replica has stopped; empty while it runs.
     :ivar stalled_ms: for how long a leader has had uncommitted entries, and committed none.
-        ``None`` from release 0.1.0.
     :ivar is_replaying: whether it has been applying entries that it missed for over a second.
     """
 
@@ -138,7 +136,7 @@ class ReplicaStatus:
     data_bytes: int = 0
     others: tuple[OtherReplica, ...] = ()
     stopped: str = ""
-    stalled_ms: int | None = None
+    stalled_ms: int = 0
     is_replaying: bool = False
 
     @property
@@ -149,15 +147,8 @@ class ReplicaStatus:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether this leader cannot commit its entries. If it does not report that, no majority
-        having caught up is the best evidence."""
-        if self.stalled_ms is not None:
-            return self.stalled_ms >= STALL_MS
-        late = sum(
-            each.is_voter and each.progress is not None and each.progress.is_behind
-            for each in self.others
-        )
-        return self.commit < self.last and len(self.voters) - late < majority(len(self.voters))
+        """Whether this leader cannot commit its entries."""
+        return self.stalled_ms >= STALL_MS
 
     @property
     def is_congested(self) -> bool:

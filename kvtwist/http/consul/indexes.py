@@ -20,7 +20,7 @@ from kvtwist.http.consul.verbs import UNKNOWN_INDEX
 VIEW_TTL_SECONDS: Final = 24 * 3600
 EMPTY_INDEX: Final = 2
 """The index of a listing that has neither keys nor a record, so that reading it writes nothing.
-Every record gives a higher one. A proxy of an earlier release never waits long on an even index."""
+Every record gives a higher one."""
 _DIGEST_BYTES: Final = 16
 
 

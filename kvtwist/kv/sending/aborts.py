@@ -1,7 +1,7 @@
 """The request that keeps a write from being applied later, unless it has been applied already.
 
 An *abort* has the request id of that write, and a condition that is always false. The session
-answers both like the first one that arrives. All releases of nodes and gateways do that.
+answers both like the first one that arrives.
 """
 
 from __future__ import annotations

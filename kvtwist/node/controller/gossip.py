@@ -65,8 +65,8 @@ class Report(NamedTuple):
     spread_bytes: int | None = None
     cpu: CpuReport = CpuReport()
     matches: tuple[Match, ...] = ()
-    stalled: frozenset[int] | None = frozenset()
-    replaying: frozenset[int] | None = frozenset()
+    stalled: frozenset[int] = frozenset()
+    replaying: frozenset[int] = frozenset()
     link: LinkReport | None = None
 
 
@@ -120,9 +120,9 @@ class MapGossip:
             self._tell_all()
 
     def needs_follower(self, leader: str, group: int) -> bool:
-        """Whether the member *leader* may be unable to commit. Up to 0.8.0, none reports that."""
+        """Whether the member *leader* may be unable to commit."""
         report = self.reports.get(leader)
-        return report is not None and (report.stalled is None or group in report.stalled)
+        return report is not None and group in report.stalled
 
     def _look(self) -> None:
         """A member that answers, but sends no `Gossip`, may know that this node was removed.
@@ -181,8 +181,8 @@ class MapGossip:
             "wants_shares": report.cpu.wants_shares or None,
             "is_starved": report.cpu.is_starved or None,
             "matches": [number for each in self.matches[:MATCHES_MAX] for number in each] or None,
-            "stalled": sorted(report.stalled or ()),
-            "replaying": sorted(report.replaying or ()),
+            "stalled": sorted(report.stalled),
+            "replaying": sorted(report.replaying),
             "link_state": report.link and report.link.state,
             "link_ms": (report.link and report.link.round_trip_ms) or None,
             "link_rate": (report.link and report.link.bytes_per_second) or None,
@@ -255,8 +255,8 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     sealed = Sealed(*told) if len(told) == 3 and max(told) < _NUMBER_END else None
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
-    share = arguments.get("cpu_share")  # members up to 0.8.0 send none
-    stalled, replaying = arguments.get("stalled"), arguments.get("replaying")
+    share = arguments.get("cpu_share")
+    stalled, replaying = arguments.get("stalled") or (), arguments.get("replaying") or ()
     own = Report(
         disk=disk,
         is_ready=bool(arguments.get("is_ready")),
@@ -269,8 +269,8 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
             bool(arguments.get("is_starved")),
         ),
         matches=_checked_matches(name, arguments.get("matches") or (), topology),
-        stalled=None if stalled is None else frozenset(topology.groups.keys() & stalled),
-        replaying=None if replaying is None else frozenset(topology.groups.keys() & replaying),
+        stalled=frozenset(topology.groups.keys() & stalled),
+        replaying=frozenset(topology.groups.keys() & replaying),
         link=_checked_link(arguments, topology),
     )
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):

@@ -6,7 +6,7 @@ smaller one. So one busy client could starve hundreds at another gateway. Theref
 The other gateways' rounds give way.
 
 A claim is only advice: safety rests on the conditions of each commit. So it does no harm that a
-later claim replaces it, or that gateways of 0.3.0 ignore it. ::
+later claim replaces it. ::
 
     claim = gateway (8 bytes)  end, in Unix ms (8)  CRC-32 of each key (4 each)
 """

@@ -173,7 +173,7 @@ def _cause(group: Group, replica: Replica, facts: Facts) -> Cause | None:
         return "unreadable"
     if facts.has_slow_link:
         return "link"
-    # Members up to 0.9.0 are no successors for this cause, but they may be for the next ones.
+    # A member that is no successor for this cause may be one for the next causes.
     if facts.replays.get(facts.leader) and successors(group, facts, "replay"):
         return "replay"
     if facts.leader in facts.slow:

@@ -5,8 +5,8 @@ A node that runs and hears the others may still lack its data. To catch up, it n
 * **Its replicas vote.** The map lists none of them as new, and no group waits for a replica that
   this node could take. A row stays new until its group has also removed the vote of a lost disk.
 * **Its replicas are current.** Each has finished a linearizable read, so it has applied all that
-  was committed before. Leaders of all releases answer such reads. More is committed during a slow
-  read, so another one follows, as in the rounds of a learner (Raft dissertation, 4.2.1).
+  was committed before. More is committed during a slow read, so another one follows, as in the
+  rounds of a learner (Raft dissertation, 4.2.1).
 
 The result is kept, so that neither load nor a move of replicas changes it. It is withdrawn only
 when the node has clearly stopped counting for commits: see `Readiness._setback`.

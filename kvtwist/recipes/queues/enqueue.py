@@ -80,7 +80,7 @@ class _NewJob:
             traced = (note or Note(put_at=source.seconds()))._replace(
                 traceparent=parent, tracestate=state
             )
-            if note is None:  # with a TTL, because release 0.3.0 would leave it behind
+            if note is None:  # it has only the trace, so it expires as a hint does
                 trace_note = [
                     Put(source.layout.key(self.place, NOTE), traced.encoded(), HINT_SECONDS)
                 ]
@@ -140,13 +140,13 @@ def _whole(puts: list[Put]) -> list[Put]:
 
 def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
     """Return the place and the delay of a job that is due at this Unix time."""
-    bounds = source.known.clock.bounds(source.kv)
-    seconds = max(0.0, due_at - (source.seconds() if bounds is None else bounds[0]))
+    earliest, _ = source.known.clock.bounds(source.kv)
+    seconds = max(0.0, due_at - earliest)
     if seconds > TTL_SECONDS_MAX:
         raise ValueError(f"due_at is at most {TTL_SECONDS_MAX:,} seconds from now")
-    if seconds and bounds is not None:
+    if seconds:
         return place_of(int(due_at * 1e6) + 1 | TIMED, stored_id), seconds
-    return source.new_place(stored_id, seconds), seconds
+    return source.new_place(stored_id), 0.0
 
 
 @dataclass(frozen=True, slots=True)

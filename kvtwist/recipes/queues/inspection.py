@@ -152,8 +152,8 @@ async def described(source: Source, stored_id: bytes) -> JobInfo | None:
 
 
 async def located(source: Source, stored_id: bytes) -> Found | None:
-    """Find a job by its id. Only for one that an earlier release has put or moved does it read the
-    queue up to that job."""
+    """Find a job by its id. Only if its hint is missing or outdated does it read the queue up to
+    that job."""
     kv, layout = source.kv, source.layout
     await source.read_clock(True)
     searches, missed = 0, b""
@@ -214,10 +214,10 @@ def _readable(kv: KV, whole: bytes) -> list[bytes]:
 def state_of(source: Source, found: Found) -> JobState:
     if found.layout == found.layout.dead:
         return "dead"
-    bounds = source.known.clock.bounds(source.kv)
     if found.entry.is_claimed:
         return "running"
-    return "delayed" if is_delayed(found.entry, bounds and bounds[0]) else "waiting"
+    earliest, _ = source.known.clock.bounds(source.kv)
+    return "delayed" if is_delayed(found.entry, earliest) else "waiting"
 
 
 def checked_state(state: JobState | None) -> JobState | None:

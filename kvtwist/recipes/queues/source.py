@@ -100,7 +100,7 @@ class Source(NamedTuple):
 
         def failed(failure: Failure) -> None:
             failure.trap(KvtwistError, CancelledError)
-            if failure.check(Refused):  # as by nodes of 0.3.0, which give no rights for it
+            if failure.check(Refused):  # a retry would be refused too
                 known.next_check_seconds = inf
             elif known.indexed_seconds == now:  # a failed read must not add a write to an overload
                 known.indexed_seconds = -inf

@@ -78,7 +78,7 @@ class Gossip(amp.Command):
     * ``matches`` (optional): triples of a group that the sender leads, a voter, and a committed
       index that the voter's log reaches. Small groups are left out.
     * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
-      that replay must then acknowledge entries at once, as they always do if the field is missing.
+      that replay must then acknowledge entries at once.
     * ``replaying`` (optional): groups in which the sender has yet to apply entries that it missed.
     * ``link_state``, ``link_ms``, ``link_rate``, ``link_load`` and ``lost_member`` (optional):
       the fields of `kvtwist.core.controller.slow_links.LinkReport`.

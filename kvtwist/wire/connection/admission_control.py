@@ -42,7 +42,7 @@ from kvtwist.wire.request_kinds import (
 
 WAIT_PART: Final = 1 / 3
 """The part of its timeout for which a request may wait. With more, an admitted request has too
-little time to commit; with less, more requests are refused. Clients since 0.10.0 compute the
+little time to commit; with less, more requests are refused. Clients compute the
 ``timeout_ms`` of their scans from this value, so do not change it."""
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
 """A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`. With half
@@ -253,7 +253,7 @@ class AdmissionControl:
     def share_map_answer(self, body: bytes) -> None:
         """Keep the encoded map for this iteration, if the node is behind.
 
-        Clients up to 0.7.0 ask for it after each late answer. Any node's map may lag that much.
+        Many clients ask for it during an overload. Any node's map may lag that much.
         """
         if self._is_measuring and self.is_behind:
             self.map_answer = body

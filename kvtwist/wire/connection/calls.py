@@ -374,7 +374,7 @@ class CallsInFlight:
 
 
 def busy() -> Overloaded:
-    """Return the refusal for lack of CPU time. Old clients retry if it names this setting."""
+    """Return the refusal for lack of CPU time. Clients know it by this setting (`is_busy`)."""
     return Overloaded(BUSY_TEXT, setting="requests_in_flight_max", limit=0)
 
 

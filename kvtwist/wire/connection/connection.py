@@ -332,7 +332,7 @@ class Connection(Protocol):
     def drop_when_overdue(self) -> None:
         """Close this connection if a flood keeps the node from reading it for a second.
 
-        Clients up to 0.7.0 retry faster than such a node can read the attempts that have timed out.
+        Without busy notices, a client retries faster than the node can read its expired attempts.
         """
         queue, resume = self._dispatcher.run_queue, self._continue_from_run_queue
         if queue is not None and resume not in queue.on_overdue:

@@ -95,8 +95,8 @@ class RunQueue:
            spent. A light connection gets a whole slice, and the others share one.
         """
         self._spent_seconds, self._has_timer, self.is_exhausted = 0.0, False, False
-        # Clients up to 0.7.0 retry faster than the node can read their expired attempts. Closing
-        # the connection discards those attempts.
+        # Clients without busy notices retry faster than the node can read their expired attempts.
+        # Closing the connection discards those attempts.
         if len(self._waiting) >= FLOOD_CONNECTIONS_MIN:
             long_ago = self._seconds() - OVERDUE_SECONDS
             for resume, began in [*self._waiting.items()]:

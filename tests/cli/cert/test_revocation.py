@@ -293,7 +293,7 @@ class BackupTests(RevocationCase):
             self.result(self.begin_backup())
             reader = BackupReader(BytesIO(self.file.read_bytes()))
             self.assertEqual((reader.format, reader.header.policy), (format, policy))
-            self.assertEqual("0.3.0 cannot restore" in console.err, format == 3)
+            self.assertEqual(console.err, "")
         self.assert_restores(self.file.read_bytes(), policy, 2)
 
     def test_a_founder_that_an_earlier_release_restored(self):

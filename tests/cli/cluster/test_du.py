@@ -3,7 +3,6 @@
 import tracemalloc
 
 from kvtwist.cli.cluster.du import Levels, du
-from kvtwist.errors import UnknownCommand
 from kvtwist.kv.sending import scan_pages
 from tests.cli.test_commands import CommandTestCase
 from tests.engines.gateways import Gateways
@@ -44,15 +43,6 @@ class DuTests(CommandTestCase):
         self.patch(scan_pages, "pages_of", lambda a, n: answers.append(a) or pages_of(a, n))
         self.assertEqual(self.said(du, b"", 1)["bytes"], 1058)
         self.assertEqual(max(len(value) for a in answers for value in a["values"] or ()), 3)
-
-    def test_old_nodes(self):
-        async def unknown(*_):
-            raise UnknownCommand("ScanMany")
-
-        self.patch(scan_pages, "ask_for_pages", unknown)
-        _, console = self.run_command(du, b"apple", 3)
-        self.assertIn("5 bytes in 1 key", console.out)
-        self.assertIn("the values of 1 key are not counted", console.err)
 
     def test_gateway(self):
         expected = self.said(du, b"", 20)

@@ -13,7 +13,6 @@ from kvtwist.core.address import Address
 from kvtwist.core.eviction import EVICTABLE_PREFIX
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.limits import Limits
-from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.service import Node, NodeConfig
 from tests.cluster import MemoryCluster, ip_of
 from tests.engines.gateways import Gateways
@@ -115,16 +114,6 @@ class MemberTests(StatusCase):
         self.start(BOUND, 0)
         self.put(b"a", 10)
         self.assertIn("nothing is evicted in the partitions led by node-2, so", self.status())
-
-    def test_members_without_the_fields(self):
-        """So do those of 0.10.0 answer."""
-        self.patch(StatusResponders, "_eviction_fields", lambda _: {})
-        self.start(BOUND, BOUND)
-        self.assertNotIn("evict", self.status())
-        found = self.status(True)
-        self.assertEqual((found["bytes_max"], found["not_evicting"]), (None, ["node-1", "node-2"]))
-        self.put(b"a", 10)
-        self.assertRegex(self.status(), "nothing is evicted .*: upgrade node-1 and node-2 to 0.11")
 
 
 class GatewayTests(StatusCase):

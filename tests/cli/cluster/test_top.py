@@ -106,11 +106,6 @@ class MemoryTests(TopTestCase):
         self.assertEqual((found["nodes"], [*found["missing"]]), (["node-1", "node-2"], ["node-3"]))
         self.assertIn("the load of node-3 is missing", self.console.err)
 
-    def test_old_node(self):
-        del self.cluster.nodes[2]._parts.server._responders[Kind.NODE][b"SampleLoad"]
-        found = self.sample(self.start(self.client))
-        self.assertEqual(found["missing"], {"node-2": "it runs 0.3.0 or older: upgrade it"})
-
     def test_live_during_an_outage(self):
         """It goes on at its pace without any node."""
         running = self.start(self.client, as_json=False, is_live=True, seconds=1.0)

@@ -10,9 +10,7 @@ from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
-from kvtwist.wire import commands
 from tests.cli.test_show import Console
-from tests.client.test_scan import without_commands
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of
 from tests.engines.gateways import Gateways
@@ -53,11 +51,7 @@ class MissingTests(SynchronousTestCase):
         gateways = Gateways(1)
         self.assertEqual(self.single_writes(gateways.client(1), gateways.network), 0)
 
-    def test_old_nodes(self):
-        without_commands(self, commands.AddMany)
-        self.assertEqual(self.through(DurableCluster(3, partitions=4)), 99)
-
-    def test_an_old_node_takes_over(self):
+    def test_another_leader_takes_over(self):
         """The first leader has lost the request, or only its answer."""
         for is_done in (False, True):
             cluster = DurableCluster(3, partitions=1)
@@ -66,12 +60,6 @@ class MissingTests(SynchronousTestCase):
             result(client.put("a", "old"))
             replicas = {n: replicas_of(node).partition(0) for n, node in cluster.nodes.items()}
             (leader,) = (number for number, each in replicas.items() if each.leads)
-            older = without_commands(self, commands.AddMany)
-            for number in {1, 2, 3} - {leader}:
-                cluster.crash(number)
-                cluster.start_node(number)
-                cluster.run(2)
-            older.restore()
             follower = replicas_of(cluster.nodes[1 + leader % 3]).partition(0).raft
             before, adding = follower.last_index, client._kv.add_many({b"a": b"new", b"b": b"new"})
             while is_done and follower.last_index == before:

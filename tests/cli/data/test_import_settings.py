@@ -92,7 +92,7 @@ class OtherFormatTests(RefusalTestCase):
         self.assert_refused("COLUMNS=id,name,value\nA=1\n", "--format=env")
 
     def test_a_table_that_is_named_env_and_begins_like_one(self):
-        """The changelog names ``--format=csv`` as the way to read it as 0.4.0 did."""
+        """Only ``--format=csv`` reads it as a table."""
         for delimiter in ",;":
             text = "a=b,key,value\n1,fig,ripe\n".replace(",", delimiter)
             self.assertRaises(ConfigurationError, self.read, text, "a.env")

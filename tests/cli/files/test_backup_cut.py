@@ -25,7 +25,6 @@ from kvtwist.client import Get, Increment, Put
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import DiskFull, KvtwistError, Overloaded, Refused, Unavailable
-from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.partitions import reader
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.raft_partitions import RaftPartitions
@@ -134,7 +133,7 @@ class AtomicityTests(TransferCase):
         self.assertEqual(self.total_with_a_transaction_between_the_pins(), 2400)
 
     def test_the_second_survey_is_needed(self):
-        """Nodes of 0.2.0 do not compare the ``latest`` of a view."""
+        """Without it, and without the nodes' check of a view's ``latest``, the cut is torn."""
 
         async def confirm(*_):
             pass
@@ -384,35 +383,42 @@ class LostNodeTests(TransferCase):
         self.assertEqual(self.total(), 2400)
 
     def test_a_follower_without_the_end_of_a_transaction(self):
-        self.assertEqual(self.total_with_lagging_followers(), 2400)
+        """It has applied `Prepare`, but not `Resolve`."""
 
-    def test_such_a_follower_at_version_3(self):
-        self.patch(MemberVersions, "has", lambda *_: False)
-        self.assertEqual(self.total_with_lagging_followers(), 2400)
+        def transfer():
+            others = [Increment(each) for each in ACCOUNTS[1:]]
+            self.result(self.client.transaction(Increment(ACCOUNTS[0], -len(others)), *others))
+
+        self.assertEqual(self.total_with_lagging_followers(transfer, Resolve), 2400)
+
+    def test_a_follower_without_a_plain_write(self):
+        """It has the right ``latest``."""
+        self.assertEqual(self.total_with_lagging_followers(self.deposit), 2400 + len(ACCOUNTS))
 
     def test_the_applied_index_is_needed(self):
-        self.patch(MemberVersions, "has", lambda *_: False)
         self.patch(RaftPartitions, "applied_index", lambda *_: 1 << 60)
-        self.assertNotEqual(self.total_with_lagging_followers(), 2400)
+        self.assertLess(self.total_with_lagging_followers(self.deposit), 2400 + len(ACCOUNTS))
 
-    def total_with_lagging_followers(self):
-        """They have applied `Prepare`, but not `Resolve`. At cluster version 3, they then have the
-        right ``latest``."""
+    def deposit(self):
+        for each in ACCOUNTS:
+            self.result(self.client.increment(each))
+
+    def total_with_lagging_followers(self, write, stop_at=object):
+        """During *write* and the cut, they apply nothing from an entry of that class on."""
         apply, is_lagging = Applier.apply, [True]
 
-        def until_resolve(applier):
+        def lagging(applier):
             entries, raft = applier._to_apply, applier._log.raft
             if raft.leader == raft.replica or not is_lagging:
                 return apply(applier)
-            ready = [*takewhile(lambda each: not isinstance(each[1], Resolve), entries)]
+            ready = [*takewhile(lambda each: not isinstance(each[1], stop_at), entries)]
             applier._to_apply = deque(ready)
             missing = apply(applier)
             applier._to_apply.extend([*entries][len(ready) :])
             return missing
 
-        self.patch(Applier, "apply", until_resolve)
-        others = [Increment(each) for each in ACCOUNTS[1:]]
-        self.result(self.client.transaction(Increment(ACCOUNTS[0], -len(others)), *others))
+        self.patch(Applier, "apply", lagging)
+        write()
         self.cluster.run(0.5)
         done = self.begin()
         self.run_until_read(2)

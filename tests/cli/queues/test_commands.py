@@ -311,7 +311,7 @@ class CommandTests(QueueCommandCase):
         names = [(b"app:", b"mail"), (b"{t}:", b"{u}"), (b"", b"a}:a"), (b"\xff", b"\xfe")]
         for prefix, name in names:
             self.result(self.client.with_prefix(prefix).queue(name).put("", id="x"))
-        self.result(self.client.delete_prefix(INDEX_PREFIX + b"app:"))  # as with 0.3.0
+        self.result(self.client.delete_prefix(INDEX_PREFIX + b"app:"))  # as after 30 days
         for junk in ("x:kvtwist-queue{}:", "{}x:kvtwist-queue{x}:", "app:mail:kvtwist-queue{no}:"):
             self.put(INDEX_PREFIX + junk.encode(), "")
         self.assertEqual([len(self.objects("list", *e)) for e in ([], ["--scan-all"])], [3, 4])

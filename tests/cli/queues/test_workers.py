@@ -75,7 +75,6 @@ class SharedLogTests(LayoutTests):
 class WorkerTests(WorkerCase):
     def test_figures(self):
         self.assertIn("no workers", self.kvcli("workers")[2])
-        self.assertNotIn("0.6.0", self.kvcli("workers")[2])
         for value in ("1", "-1", "+1", "99", "98"):
             self.result(self.jobs.put(value, id=value))
         self.serve(self.jobs, self.client.with_prefix(b"\xff").queue("r"))

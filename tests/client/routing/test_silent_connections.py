@@ -2,7 +2,6 @@
 
 from twisted.internet.defer import gatherResults
 
-from kvtwist.kv.sending import links
 from kvtwist.node.port import admission
 from kvtwist.wire.connection import link
 from tests.cluster import CLIENT_IP, ip_of
@@ -65,14 +64,6 @@ class OneNodeTests(SilenceCase):
     def test_a_busy_node_gets_no_second_connection(self):
         self.patch(link.Link, "is_busy", True)
         self.assertEqual(self.new_connections_in_a_pause(), 0)
-
-    def test_an_upload_to_an_old_node_keeps_its_connection(self):
-        self.patch(links, "PROGRESS_NOTICES", "unknown")
-        self.client = self.cluster.client(timeout_seconds=30)
-        self.put("a", "")
-        before, self.network.slow_hosts[CLIENT_IP] = self.connections(), 1e5
-        self.result(self.client.put("a", bytes(300_000)))
-        self.assertEqual(self.connections(), before)
 
     def test_closing_ends_the_second_connection(self):
         self.network.host(ip_of(1)).freeze()

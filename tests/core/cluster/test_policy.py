@@ -28,5 +28,5 @@ class PolicyTests(SynchronousTestCase):
         settings = {each.name for each in fields(Topology) if each.default is not MISSING}
         settings.remove("is_partial")  # describes the reader, and is never stored
         settings.remove("origin")  # of the logs, which a restored cluster begins anew
-        settings.remove("layout")  # --groups decides, and 0.3.0 refuses a policy with more fields
+        settings.remove("layout")  # --groups decides
         self.assertEqual(settings | {"replicas_wanted"}, {each.name for each in fields(Policy)})

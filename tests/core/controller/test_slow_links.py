@@ -92,7 +92,7 @@ class LinkJudgeTests(SynchronousTestCase):
 
     def test_what_is_never_quiet(self):
         cases = {
-            "a member of 0.10.0 may serve readers": (LinkSample(0, 0, 0, 0, NARROW), loaded(1, 0)),
+            "a member has not reported its load": (LinkSample(0, 0, 0, 0, NARROW), loaded(1, 0)),
             "a long round trip": (LinkSample(500, 0, 0, 0, NARROW), loaded(1, 1)),
             "many have some load": (LinkSample(0, 0, 0, 0, NARROW), loaded(*[NARROW // 2] * 3)),
             "no probe has ended": (LinkSample(), loaded(1, 1)),

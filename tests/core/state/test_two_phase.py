@@ -369,7 +369,7 @@ class BytesTests(SynchronousTestCase):
             self.assertEqual(machine.restored().apply_next(first), answer)
 
     def test_a_snapshot(self):
-        """It has the version of release 0.1.0 until the partition takes part in a transaction."""
+        """It has version 2 until the partition takes part in a transaction."""
         machine = new()
         machine.apply_next(begin(part(Put(b"a", b"1")), others=()))
         self.assertEqual(next(machine.snapshot().chunks())[13:15], b"\1\2")

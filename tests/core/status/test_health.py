@@ -380,11 +380,10 @@ class ReplicaProblemTests(SynchronousTestCase):
             (problem,) = self.replica_problems(known)
             self.assertEqual(problem == ReplicaProblem(C, STALLED), is_named)
 
-    def test_stuck_leader_of_the_first_release(self) -> None:
-        """It does not report stalls, so it is stuck if no majority has caught up. A later release
-        is only slow then."""
+    def test_a_leader_with_late_followers(self) -> None:
+        """It is only slow, until it reports a stall."""
         late = followed(has_caught_up=False)
-        for stalled_ms, is_available in ((None, False), (500, True), (2000, False)):
+        for stalled_ms, is_available in ((500, True), (2000, False)):
             leader = leading(0, late, late, last=12, stalled_ms=stalled_ms)
             self.assertEqual(verdict_of(WELL | {A: leader}).is_available, is_available)
 

@@ -55,11 +55,10 @@ class RateTests(SynchronousTestCase):
             rates = self.rates.update(at, {"a": synced(1000 * at, 0), "b": synced(*disk)})
             self.assertAlmostEqual(rates.sync_seconds, seconds, places=3)
 
-    def test_older_node(self) -> None:
-        """A node of an earlier release sends no counters."""
-        older = {"reads": None, "writes": None, "durations": None}
-        self.rates.update(0.0, {"a": older})
-        self.assertEqual(self.rates.update(1.0, {"a": older}), Rates())
+    def test_no_counters(self) -> None:
+        empty = {"reads": None, "writes": None, "durations": None}
+        self.rates.update(0.0, {"a": empty})
+        self.assertEqual(self.rates.update(1.0, {"a": empty}), Rates())
 
     def test_same_moment(self) -> None:
         """Two looks at once do not divide by zero."""

@@ -5,10 +5,9 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import LogLevel
 
 from kvtwist.client import Put
-from kvtwist.core.cluster.groups import META, SHARED
+from kvtwist.core.cluster.groups import SHARED
 from kvtwist.core.controller import layout
 from kvtwist.errors import Unavailable
-from kvtwist.node.controller.gossip import MapGossip
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication.log import compaction, large_writes
 from kvtwist.node.transactions.coordinator import Coordinator
@@ -470,22 +469,6 @@ class LimitTests(AvailabilityCase):
         )
         self.restart(3)
         self.until_shared(False)
-
-    def test_it_spreads_after_the_last_upgrade(self):
-        old, arguments = {f"node-{self.other_than(self.leader(META))}"}, MapGossip._arguments
-
-        def as_released(gossip, *given):
-            missing = {"spread_bytes": None} if gossip._cluster.me.name in old else {}
-            return arguments(gossip, *given) | missing
-
-        self.patch(MapGossip, "_arguments", as_released)
-        self.run_for(2)
-        self.fill(2 * MIB)
-        self.run_for(5)
-        self.assertTrue(self.map.is_shared)
-        self.assertIn("until no member runs 0.4.0", self.notes())
-        old.clear()
-        self.until_shared(False, 5)
 
     def test_a_restart_right_after_the_bootstrap(self):
         self.cluster = DurableCluster(3, PARTITIONS)

@@ -251,7 +251,7 @@ class OptionTests(SynchronousTestCase):
 
 class DefaultTests(DurableCase):
     def test_nothing_is_evicted(self):
-        """Programs of 0.10.0 may have chosen the prefix for keys that must stay."""
+        """A program may have chosen the prefix for keys that must stay."""
         cluster = MemoryCluster(1, Limits(data_bytes_max=BOUND), self.partitions)
         cluster.found()
         client, keys = cluster.client(), keys_of(PREFIX, range(150))

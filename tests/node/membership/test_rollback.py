@@ -111,7 +111,7 @@ class HealthyClusterTests(RollbackCase):
         self.assert_rebuilt(2, new)
 
     def test_members_without_lineages(self) -> None:
-        """Leaders of release 0.1.0 send none. Their heartbeats show what the node has lost."""
+        """Even without them, the heartbeats of leaders show what the node has lost."""
         self.patch(Witness, "_compare", lambda *_: None)
         self.cluster.crash(2)
         self.cluster.run(2.0)

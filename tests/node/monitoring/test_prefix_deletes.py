@@ -18,7 +18,7 @@ from kvtwist.node.monitoring.prefix_deletes import DELETES_MAX, WINDOW_SECONDS
 from kvtwist.wire import commands
 from tests.certificates import Certificates
 from tests.cli.test_show import Console
-from tests.cluster import CLIENT_IP, MemoryCluster
+from tests.cluster import CLIENT_IP
 from tests.durable import DurableCluster
 
 
@@ -77,10 +77,6 @@ class RecordTests(SynchronousTestCase):
         self.assertEqual(self.result(self.web.delete_prefix("ap")), 2)
         self.assertTrue(self.records())
 
-    def test_old_node(self):
-        del self.cluster.nodes[1]._parts.server._responders[Kind.CLIENT][b"NotePrefixDelete"]
-        self.assertEqual(self.result(self.web.delete_prefix("app:")), 2)
-
     def test_routine(self):
         for prefix in (*[b"app:tmp"] * DELETES_MAX, b"app:tmp", b"app:pay"):
             self.ask(self.web, commands.NotePrefixDelete, prefix=prefix)
@@ -95,23 +91,6 @@ class RecordTests(SynchronousTestCase):
         self.ask(self.web, commands.NotePrefixDelete, prefix=b"app:later")
         prefixes = [prefix for _, _, prefix, _ in self.records()]
         self.assertEqual(prefixes[DELETES_MAX:], [f"app:{DELETES_MAX}", "other", "app:later"])
-
-
-class UpgradeTests(SynchronousTestCase):
-    def test_one_new_node(self):
-        """It gets the record, whichever node leads."""
-        cluster = MemoryCluster(3)
-        cluster.found()
-        client, result = cluster.client(), cluster.network.result_of
-        for number in (1, 2):
-            del cluster.nodes[number]._parts.server._responders[Kind.NODE][b"NotePrefixDelete"]
-        for key in "abcdef":
-            result(client.put(key, ""))
-            result(client.delete_prefix(key))
-        ended = [
-            each.fields for each in cluster.nodes[3].events.after(0) if each.fields.get("keys")
-        ]
-        self.assertEqual([each["prefix"] for each in ended], [*"abcdef"])
 
 
 class StoryTests(SynchronousTestCase):

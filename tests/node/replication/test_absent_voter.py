@@ -154,7 +154,7 @@ class EachTests(DurableCase):
         self.assert_short_logs(1, 2, 3)
 
     def test_members_that_tell_nothing(self):
-        """As in 0.8.0. The leader's own knowledge suffices."""
+        """The leader's own knowledge suffices."""
         arguments = MapGossip._arguments
         self.patch(MapGossip, "_arguments", lambda *all: arguments(*all) | {"matches": None})
         self.result(self.client.change_map("set", "leaders", "node:node-1"))
@@ -227,15 +227,6 @@ class EachTests(DurableCase):
         self.assertEqual(log.commit_index, log.last_index)
         self.cluster.disks[2].slow_seconds = 100
         self.result(self.client.with_timeout(1).put("{a}", ""))
-
-    def test_nor_under_a_leader_that_would_not_tell(self):
-        """As in 0.8.0."""
-        self.begin_a_slow_replay()
-        arguments = MapGossip._arguments
-        self.patch(MapGossip, "_arguments", lambda *all: arguments(*all) | {"stalled": None})
-        self.cluster.run(1.5)
-        self.cluster.crash(2)
-        self.result(self.client.with_timeout(0.5).put_many(dict.fromkeys("abcdefgh", "")))
 
     def test_slow_disks_do_not_end_the_pacing(self):
         self.result(self.client.change_map("set", "leaders", "node:node-1"))

@@ -2,9 +2,8 @@
 
 import contextlib
 
-from kvtwist.client import Condition, Delete, Increment, Put
+from kvtwist.client import Delete, Increment, Put
 from kvtwist.errors import DiskFull
-from kvtwist.node.replication.messaging.transport import RaftTransport
 from tests.node.replication.test_room import MIB, RESERVE, VALUE, RoomCase
 from tests.recipes.case import start
 
@@ -57,16 +56,6 @@ class CleanupTests(RoomCase):
         self.cluster.run(1.0)
         self.assertIsNone(self.get("k"))
 
-    def test_a_worker_of_0_3_0_is_fenced_by_its_claim(self):
-        job, claim = (f"q:kvtwist-queue{{q}}:open:{0:016}-01:{each}" for each in ("job", "claim"))
-        self.put(job, "0")
-        self.leave_free(RESERVE - MIB, 1, 2, 3)
-        when = [Condition(claim, 0), Condition(job, None)]
-        _, version = self.result(self.client.batch(Increment(job), Put(claim, "w", 9), when=when))
-        done = Increment("count"), Delete(claim), Delete(job)
-        self.result(self.client.transaction(*done, when=[Condition(claim, version)]))
-        self.assertEqual(self.get("count"), b"1")
-
     def test_new_locks(self):
         kv = self.client
         self.leave_free(RESERVE - MIB, 1, 2, 3)
@@ -82,16 +71,6 @@ class CleanupTests(RoomCase):
         self.leave_free(RESERVE * 2 // 5, 2, 3)
         self.assert_refused(self.jobs.take().take())
         self.assert_refused(self.client.lock("l").take())
-
-    def test_members_of_an_earlier_release_keep_their_whole_reserve(self):
-        receive = RaftTransport._pulse_received
-
-        def without(transport, peer, arguments):
-            receive(transport, peer, arguments | {"cleanup_room": None})
-
-        self.patch(RaftTransport, "_pulse_received", without)
-        self.low_with_a_job()
-        self.assert_refused(self.jobs.take().take())
 
 
 class SharedLogTests(RoomCase):

@@ -61,7 +61,7 @@ class LeaderBalancerTests(SynchronousTestCase):
         self.looks(1, replica)
         self.assertEqual(replica.to, [1])
 
-    def test_a_leader_that_replays_beside_members_of_0_9_0_hands_over_to_the_owner(self) -> None:
+    def test_a_leader_that_replays_before_any_report_hands_over_to_the_owner(self) -> None:
         replica, self.ticks["node-1"] = FakeReplica(), STABLE_TICKS
         facts = replace(self.facts(self.group, replica), replays={"node-2": True})
         self.balancer = LeaderBalancer(lambda *_: facts, self.events)

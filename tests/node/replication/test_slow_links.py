@@ -80,7 +80,7 @@ class SharedLogTests(LeadershipCase):
         self.write(10)
         self.assertEqual(self.leads()[self.leader], self.before[self.leader])
 
-    def test_beside_members_of_0_9_0_it_stays_and_status_shows_its_lag(self):
+    def test_without_reports_of_links_it_stays_and_status_shows_its_lag(self):
         arguments = MapGossip._arguments
         self.patch(MapGossip, "_arguments", lambda *given: arguments(*given) | {"link_state": None})
         self.network.slow_hosts[ip_of(self.leader)] = 80_000

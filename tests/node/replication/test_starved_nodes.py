@@ -2,7 +2,6 @@
 
 from twisted.logger import capturedLogs, formatEvent
 
-from kvtwist.node.controller.gossip import MapGossip
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import replicas_of
 from tests.node.replication.test_slow_disks import LeadershipCase
@@ -43,13 +42,6 @@ class OwnLogsTests(LeadershipCase):
         self.cluster.run(14)
         self.assertEqual(self.leads(), self.before)
         self.assertEqual(self.status()["summary"]["level"], "good")
-
-    def test_beside_members_of_earlier_releases(self):
-        arguments, missing = MapGossip._arguments, {"cpu_share": None, "wants_shares": None}
-        self.patch(MapGossip, "_arguments", lambda *given: arguments(*given) | missing)
-        Throttle(self.hosts[self.busiest])
-        self.cluster.run(4)
-        self.assertEqual(self.leads()[self.busiest], 0)
 
     def test_the_others_name_it_until_it_is_dead(self):
         Throttle(self.hosts[self.busiest])

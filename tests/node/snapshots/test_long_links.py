@@ -64,8 +64,8 @@ class LongLinkTests(LinkCase):
         self.assertGreater(self.copy(leader, away, 15.0), 400_000)
         self.assertLess(max(seconds), 0.4)
 
-    def test_an_earlier_release(self):
-        """It names no limit, and refuses a second piece."""
+    def test_a_receiver_that_names_no_limit(self):
+        """It refuses a second piece."""
         leader, away = self.leave_behind(20)
         offer = receiver.SnapshotReceiver._offer
         self.patch(

@@ -7,8 +7,6 @@ from twisted.internet.defer import gatherResults
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.finding import finder
 from kvtwist.recipes.queues.model.layout import TIMED, Layout, place_of
-from kvtwist.service import parts
-from kvtwist.wire import commands
 from tests.recipes.case import simulated, start, together
 from tests.recipes.queues.case import QueueCase
 
@@ -77,29 +75,12 @@ class DueTests(ClockCase):
         self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
 
     @simulated
-    async def test_the_delay_of_an_old_producer_is_its_ttl(self):
-        """Its clock is behind, and its place happens to look timed."""
+    async def test_the_delay_of_a_job_without_a_note_is_its_ttl(self):
+        """Its producer's clock was behind, and its place happens to look timed."""
         began, place = self.now, place_of(TIMED, b"01")
         await self.kv.put(LAYOUT.key(place, b"claim"), "", ttl_seconds=5)
         await self.kv.put_many({LAYOUT.key(place, b"job"): "0", LAYOUT.data(b"01"): ""})
         self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
-
-    @simulated
-    async def test_nodes_without_a_clock(self):
-        real = parts._responders
-
-        def without(*args):
-            return {c: r for c, r in real(*args).items() if c is not commands.ReadClock}
-
-        await self.jobs.put("timed", delay_seconds=10)
-        self.patch(parts, "_responders", without)
-        self.cluster.crash(1)
-        self.cluster.start_node(1)
-        began, jobs = self.now, self.queue_at(3600)
-        await jobs.put("untimed", delay_seconds=10)
-        self.assertIs(jobs._source.known.clock.bounds(jobs._source.kv), None)
-        for _ in range(2):
-            self.assertTrue(9.9 < await self.taken_after(jobs, began) < 14)
 
 
 class StepTests(ClockCase):

@@ -89,7 +89,7 @@ class LookupTests(QueueCase):
         self.assertLessEqual(max(len(items) for _, items, _ in pages), 3)
 
     @simulated
-    async def test_a_hint_that_an_old_release_has_outdated(self):
+    async def test_an_outdated_or_missing_hint(self):
         await self.jobs.put("a", id="x")
         (key,) = (each for each in await self.contents() if ":due:" in each)
         await self.kv.put(key, "0" * 16 + "-ff78")

@@ -411,7 +411,7 @@ class OverlapTests(ScheduleCase):
         await self.assert_next([2], 1)
 
     @simulated
-    async def test_a_count_that_an_old_release_drops_is_not_written_back(self):
+    async def test_a_count_that_the_key_lacks_is_not_written_back(self):
         await self.start()
         await self.assert_next([2], 1)
         fields = json.loads((await self.kv.get(LAYOUT.schedule("s"))).value)

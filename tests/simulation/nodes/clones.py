@@ -1,7 +1,7 @@
 """A fault: copies of all disks run as a cluster apart, and then one of its nodes calls the members.
 
 The copies are real nodes in another network, which no invariant watches. The caller only sends the
-`Hello` of one of them. So it checks nothing itself, like a node of an older release. A member that
+`Hello` of one of them. So it checks nothing itself. A member that
 cannot refute it abstains, until the operator dismisses the accusation.
 """
 

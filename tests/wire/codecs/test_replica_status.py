@@ -59,19 +59,18 @@ class ReplicaStatusTests(SynchronousTestCase):
         """A monitor reads what the node has written."""
         self.assertEqual(read_replicas(write_replicas(replicas)), replicas)
 
+    def test_optional_fields(self) -> None:
+        other = OtherReplica(2, "node-2", True, FollowerProgress(1, True, SendMode.PROBE, False))
+        status = ReplicaStatus(9, 7, 1, others=(other,))
+        (row,) = json.loads(write_replicas([status]))
+        del row["is_replaying"], row["others"][0]["progress"]["ping_ms"]
+        self.assertEqual(read_replicas(json.dumps([row]).encode()), [status])
+
     def test_a_later_release(self) -> None:
         """A field that this release does not know is ignored."""
         (row,) = json.loads(write_replicas([ReplicaStatus(9, 7, 1)]))
         read = read_replicas(json.dumps([row | {"colour": "blue"}]).encode())
         self.assertEqual(read, [ReplicaStatus(9, 7, 1)])
-
-    def test_the_first_release(self) -> None:
-        """Release 0.1.0 reports no stalls."""
-        other = OtherReplica(2, "node-2", True, FollowerProgress(1, True, SendMode.PROBE, False))
-        status = ReplicaStatus(9, 7, 1, others=(other,))
-        (row,) = json.loads(write_replicas([status]))
-        del row["stalled_ms"], row["others"][0]["progress"]["stalled_ms"]
-        self.assertEqual(read_replicas(json.dumps([row]).encode()), [status])
 
     def test_what_cannot_be_read(self) -> None:
         """A node with a bug never ends `kvcli status` with a traceback."""

@@ -330,7 +330,7 @@ class RunQueueTests(FlowTestCase):
         self.server("b").say(self.pings(0, 1))
         self.assertEqual(self.next_turn()[:3], "bba")
 
-    def test_only_a_flood_closes_the_connections_of_old_clients(self) -> None:
+    def test_only_a_flood_closes_the_connections_that_ask_for_it(self) -> None:
         servers = self.flood(10)
         servers[0].protocol.drop_when_overdue()
         for _ in range(20):

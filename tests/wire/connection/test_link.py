@@ -368,7 +368,7 @@ class HandshakeTests(LinkTestCase):
         self.assertEqual(self.link.trouble, "connection refused")
 
     def test_we_refuse(self) -> None:
-        """The link checks the peer's handshake itself, because an older release may not do so."""
+        """The link checks the peer's handshake itself, because another release may not do so."""
         peer = Peer(self.there)
         self.mine = Handshake(cluster_id="d" * 32, name="node-1", address="10.0.0.1:8001")
         self.link.start()
@@ -861,7 +861,7 @@ class NameTests(LinkTestCase):
         self.there.freeze()
         self.network.run(3.0)
         self.assertIsNotNone(self.link.connection)
-        self.assertEqual(self.names.asked, 2)
+        self.assertEqual(self.names.asked, 3)  # the last is for the second connection
 
     def test_several_addresses(self) -> None:
         """If nothing listens at the first address of the name, the link tries the next one."""

@@ -98,7 +98,7 @@ class Survey:
                 break
             if entry.job is None or place in self.claiming or self._has_worker(entry):
                 continue
-            if is_delayed(entry, bounds and bounds[0]):
+            if is_delayed(entry, bounds[0]):
                 seconds = self._seconds_until(entry, bounds)
                 reminder = Reminder(now + min(seconds, RECHECK_SECONDS), place)
                 self.reminder = self.reminder.joined(reminder)
@@ -115,9 +115,9 @@ class Survey:
         assert entry.claim is not None
         return entry.claim.value.decode(errors="replace") not in self.unanswered
 
-    def _seconds_until(self, entry: Entry, bounds: tuple[float, float] | None) -> float:
+    def _seconds_until(self, entry: Entry, bounds: tuple[float, float]) -> float:
         due = due_seconds(entry.place)
-        if bounds is not None and is_timed(entry.place) and due > bounds[0]:
+        if is_timed(entry.place) and due > bounds[0]:
             return due - (bounds[1] if due > bounds[1] else bounds[0])
         # The end of its TTL is a change. The reminder is for the jobs that it may hide.
         seconds = due - self.clock.seconds(self.kv)
@@ -127,7 +127,7 @@ class Survey:
         kv, clock, key = self.kv, self.clock, self.layout.prefix
         await clock.read(kv, key, RECHECK_SECONDS)
         bounds = clock.bounds(kv)
-        if bounds is not None and any(_is_in_doubt(each, *bounds) for each in entries):
+        if any(_is_in_doubt(each, *bounds) for each in entries):
             await clock.read(kv, key, READING_SECONDS)
 
     def _arriving(self, page: Peeked) -> bytes | None:
@@ -143,7 +143,7 @@ class Survey:
             await timed.get(self.layout.key(place, JOB))
 
     async def _remove_orphans(self, entries: Sequence[Entry], page: Peeked) -> None:
-        """Workers of 0.3.0 leave the notes of their jobs behind."""
+        """Delete stored notes whose jobs are gone."""
         key = self.layout.key
         places = [each.place for each in entries if each.note and not each.job]
         places = [each for each in places if key(each, JOB) not in page.locked][:ORPHANS_MAX]

@@ -142,7 +142,7 @@ async def _value_sizes(source: Source, last_id: bytes) -> dict[bytes, int]:
     sizes = dict[bytes, int]()
     with suppress(Unavailable):  # a producer's transaction in doubt must not stop the call
         async for item in source.kv.scan(prefix, end=end, keys_only=True, has_sizes=True):
-            sizes[item.key.removeprefix(prefix)] = int(item.value or 0)
+            sizes[item.key.removeprefix(prefix)] = int(item.value)
     return sizes
 
 

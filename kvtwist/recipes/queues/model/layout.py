@@ -17,11 +17,11 @@
 in ``fff`` the place is *timed*: its job waits for that time on the cluster's clock, whatever
 becomes of the other keys. Any other ``DUE`` only orders the jobs.
 
-Release 0.3.0 knows neither notes nor timed places. So a delay is also an empty claim, whose TTL is
-never too short. One in 4,096 of its own places looks timed, but has no note.
+A delay is also an empty claim, whose TTL is never too short. A stored job may have only that claim
+and no note. The place of such a job looks timed by chance, once in 4,096 times.
 
-Releases up to 0.4.0 move and remove jobs without their ``due`` keys. So such a key is only a
-*hint*, and has a TTL unless its job is dead.
+A stored job may have moved or left without its ``due`` key. So such a key is only a *hint*, and has
+a TTL unless its job is dead.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ NOTE: Final = b"note"
 TIMED: Final = 0xFFF
 ID_BYTES_MAX: Final = 200
 NOTE_SECONDS: Final = 86_400.0
-"""The note of a job that has never run outlives its delay by this: 0.3.0 would leave it behind."""
+"""The note of a job that has never run outlives its delay by this. `is_delayed` reads that TTL."""
 HINT_SECONDS: Final = 30 * 86_400.0
 """A hint outlives the due time by this."""
 
@@ -76,15 +76,19 @@ class Entry(NamedTuple):
         is_new = not self.attempts and (self.claim is None or self.is_claimed)
         return Note(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
 
-    def waits(self, now_seconds: float | None) -> bool:
+    @property
+    def has_delay(self) -> bool:
+        """Whether it has an empty claim."""
+        return self.claim is not None and not self.claim.value
+
+    def waits(self, now_seconds: float) -> bool:
         """Whether its delay goes on.
 
-        :param now_seconds: the cluster's time or an earlier one; ``None`` if nodes cannot tell it.
+        :param now_seconds: the cluster's time or an earlier one.
         """
-        has_delay = self.claim is not None and not self.claim.value
-        if now_seconds is None or not is_timed(self.place):
-            return has_delay
-        return due_seconds(self.place) > now_seconds or (has_delay and self.note is None)
+        if not is_timed(self.place):
+            return self.has_delay
+        return due_seconds(self.place) > now_seconds or (self.has_delay and self.note is None)
 
 
 class Layout(NamedTuple):
@@ -229,7 +233,7 @@ def is_timed(place: bytes) -> bool:
 
 
 def stored(job_id: str) -> bytes:
-    """An id in hexadecimal digits, as 0.3.0 needs it.
+    """An id as keys have it, in hexadecimal digits.
 
     :raises TypeError, ValueError: when it is no id.
     """

@@ -228,7 +228,7 @@ def after_crash(note: Note, attempts: int, policy: Policy, now_seconds: float) -
     :param attempts: the value of its ``job`` key.
     """
     ended = note.ended()._replace(attempt=attempts)
-    if attempts != note.attempt:  # by workers of 0.3.0, which write no notes
+    if attempts != note.attempt:  # a stored job may have attempts that no note records
         return ended._replace(counted=max(0, note.counted + attempts - note.attempt))
     if not note.is_running:
         return ended

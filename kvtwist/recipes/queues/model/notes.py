@@ -15,7 +15,7 @@ class Note(NamedTuple):
     :ivar counted: those that count towards ``attempts_max``.
     :ivar lost: those that were lost since the last failure.
     :ivar is_alone: the running attempt is the only job of its process, or is counted strictly.
-        Either way it counts if it is lost, also for workers of 0.4.0.
+        Either way it counts if it is lost.
     :ivar worker: the name of the last claim.
     :ivar buried_after: so many attempts had a dead letter.
     :ivar interrupted: the attempts that Ctrl-C, a cancellation or a clean exit has ended.

@@ -8,7 +8,7 @@ Rule 3: the key also holds the next time that any process expects. Times from th
     if nobody fires them, and share one job. Earlier times before a process has started are not:
     its schedule is new, and a deploy must not fire it for the past.
 Rule 4: a *skipped* time is settled as in rule 1, but without a job. The key still names the last
-    job. Release 0.6.0 ignores the count of such times, and drops it when it writes.
+    job. A stored key may lack the count of such times.
 """
 
 from __future__ import annotations

@@ -173,7 +173,7 @@ class Scheduler:
     def _now(self) -> tuple[datetime, datetime]:
         """Return the earliest and the latest time that it can be."""
         source = self._source
-        low, high = source.known.clock.bounds(source.kv) or (source.seconds(),) * 2
+        low, high = source.known.clock.bounds(source.kv)
         return datetime.fromtimestamp(low, UTC), datetime.fromtimestamp(high, UTC)
 
     def _log_wait(self, reason: str) -> None:

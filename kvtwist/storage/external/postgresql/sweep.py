@@ -12,7 +12,7 @@ is still empty      -2          in `LATE_SECONDS`, and is deleted
 =================== =========== =================================
 
 So a large lease delays another by one round. An empty one stays, because a write that has found it
-alive may not have committed yet. Gateways of 0.3.0 know only 0, and leave the others alone.
+alive may not have committed yet.
 """
 
 from __future__ import annotations

@@ -1,1 +1,0 @@
-"""Where programs of earlier releases import these from."""
