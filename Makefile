@@ -35,7 +35,7 @@ BUILDER := build/venv
 # Nor do gets on the caller's thread.
 UNIX_ONLY := blocking/direct_(gets|socket)|storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pid_1|pool/.*)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-replay test-vm vm-parts test-slow slow-list check references docs bench wheel portable-wheel test-wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm vm-parts test-slow slow-list check references docs bench wheel portable-wheel test-wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -96,9 +96,6 @@ $(BACKPORT)/installed: setup.py pyproject.toml
 	@$(BACKPORT)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
 		--no-compile --editable . 'django==5.2.*' 'django-tasks==0.12.*' freezegun pytest opentelemetry-sdk
 	@touch $@
-
-test-replay: $(FOR_ALL) ## run the last release's own tests on today's package
-	@$(BIN)/python -m tests.releases.replay
 
 vm-parts: $(FOR_TESTS) ## say which machines `make test-vm` needs after the changes since the last release
 	@$(BIN)/python -m tests.vm.changes

@@ -72,8 +72,6 @@ STAGES = {
     "compiled-processes": Stage(
         "make test-compiled GROUPS=start,isolated,interop,processes", "wheel", ("test", "processes")
     ),
-    # Some of its tests have deadlines, so it keeps its priority, and would starve the batch stages.
-    "replay": Stage("make test-replay", after=("test", "isolated", "slow", "compiled")),
 }
 SHORT = {name: STAGES[name] for name in ("install", "test", "check", "docs")} | {
     # The manual's examples take longest here, so the other stages run beside them, in turn.

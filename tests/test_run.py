@@ -66,9 +66,9 @@ class GroupTests(SynchronousTestCase):
             ("tests.simulation.test_a", "slow", True),
             ("tests.simulation.nodes.test_mutants", "slow", False),
             ("tests.processes.test_chaos.A", "processes", True),
-            ("tests.processes.test_upgrade.From020Tests.a", "processes", False),
+            ("tests.processes.test_layouts.A.a", "processes", False),
             ("tests.releases.test_stored.Backup070Tests.a", "slow", False),
-            ("tests.releases.test_promises.A.a", "slow", True),
+            ("tests.releases.test_stored.BackupLastTests.a", "slow", True),
         ):
             self.assertEqual(tiers.is_in_short_tier(name, group), is_in, name)
 
@@ -79,7 +79,7 @@ class GroupTests(SynchronousTestCase):
         names, stages = ci["chosen"]([])
         self.assertLess({"test", "check", "slow", "isolated", "processes", "django"}, {*names})
         self.assertEqual(stages["slow"].command, "make test-slow SHORT=1")
-        self.assertIn("replay", ci["STAGES"].keys() - names)
+        self.assertIn("interop", ci["STAGES"].keys() - names)
 
     def test_every_file_is_found(self) -> None:
         """Trial passes over a folder without ``__init__.py``."""

@@ -5,9 +5,7 @@ from __future__ import annotations
 import re
 
 from tests.groups import DEFAULT
-from tests.releases import RELEASES
 
-_LAST = [*RELEASES][-1].split(".")
 PATTERNS = (
     # the simulators, without their mutants and their check of determinism
     r"simulation\.(?!.*(mutants|Determinism))",
@@ -18,11 +16,12 @@ PATTERNS = (
     r"processes\.test_readme\.DocumentTests",
     r"processes\.test_quick_start\.ExampleTests",
     r"test_examples\.",
-    # old programs, and the last release's stored data and upgrade
+    # the last release's names, examples, stored data, clients and upgrade
     r"releases\.(?!test_stored)",
-    rf"releases\.test_stored\.\w+{''.join(_LAST)}Tests",
-    rf"processes\.test_old_programs\.OldClientTests\.test_{'_'.join(_LAST)}",
-    rf"processes\.test_upgrade\.From{''.join(_LAST)}Tests",
+    r"releases\.test_stored\.\w+LastTests",
+    r"processes\.test_last_examples\.ExampleTests\.test_all_run",
+    r"processes\.test_last_release\.ClientTests\.test_its_clients",
+    r"processes\.test_upgrade\.",
     # real processes under faults
     r"processes\.test_backup\.BackupTests\.test_there_and_back",
     r"processes\.test_chaos\.(?!.*interrupted)",

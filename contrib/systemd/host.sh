@@ -215,7 +215,6 @@ install_release() {
     local wanted lost
     [[ $(state) =~ ^(inactive|failed)$ ]] || fail "the node has started meanwhile"
     refuse_users_of_environment
-    rm -f $venv/release.sha256 # the scripts of 0.10.0 would trust it
     has_environment || create_environment
     wanted=$(requirement "$1")
     # pip would keep another build of the same version. The second call adds only missing dependencies.

@@ -1,6 +1,6 @@
 """Restarts three real nodes in turn under load, and replaces one, looking only at the probe.
 
-    python -m tests.chaos.maintenance [--groups one] [--mib 500] [--sessions N] [--from 0.4.0]
+    python -m tests.chaos.maintenance [--groups one] [--mib 500] [--sessions N] [--upgrade]
 
 While a node is away, so much is written that it replays the log for long, or needs a snapshot.
 The next node stops as soon as all pass the probe.
@@ -24,7 +24,7 @@ from urllib.request import urlopen
 from kvtwist.blocking import Client
 from kvtwist.errors import KvtwistError
 from kvtwist.testing.processes import TWISTD, Processes, free_ports
-from tests import releases
+from tests.releases import of_last
 
 LOCKS = 32
 WRITERS = 4
@@ -143,18 +143,13 @@ def main():
     parser.add_argument("--mib", type=int, default=500)
     parser.add_argument("--sessions", type=int, default=0, help="further small keys with TTLs")
     parser.add_argument("--probe", default="/health/ready?caught-up")
-    parser.add_argument(
-        "--from",
-        dest="release",
-        choices=("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"),
-        help="make it an upgrade",
-    )
+    parser.add_argument("--upgrade", action="store_true", help="begin with the last release")
     options = parser.parse_args()
     logging.getLogger("kvtwist").setLevel(logging.ERROR)  # lost connections are expected
-    old = options.release and releases.command(releases.RELEASES[options.release], "twistd")
+    old = of_last("twistd") if options.upgrade else TWISTD
     nodes, wrong = Nodes(options.groups, options.probe), []
     try:
-        run(nodes, options.mib, options.sessions, old or TWISTD, wrong)
+        run(nodes, options.mib, options.sessions, old, wrong)
     except KvtwistError as error:
         wrong.append(repr(error))
     finally:

@@ -1,6 +1,6 @@
 """Makes the leader of three real nodes half sick, and counts what that costs the clients.
 
-    python -m tests.chaos.sick narrow [--release 0.9.0] [--groups each] [--seconds 40]
+    python -m tests.chaos.sick narrow [--last-release] [--groups each] [--seconds 40]
     python -m tests.chaos.sick loss --loss 0.16 --congestion-control cubic --runs 10
 
 The nodes have the settings for production, and network namespaces, which need root. After 8 healthy
@@ -45,11 +45,11 @@ from urllib.request import urlopen
 from kvtwist.blocking import Client
 from kvtwist.errors import KvtwistError
 from kvtwist.testing.processes import KVCLI, TWISTD
-from tests import releases
 from tests.chaos.cluster import Cluster
 from tests.chaos.maintenance import fill, fill_sessions
 from tests.chaos.network import Network, NotPermittedError
 from tests.chaos.schedule import CLIENTS
+from tests.releases import of_last
 
 GRACE_SECONDS = {
     "none": -math.inf,
@@ -287,9 +287,8 @@ class Trial:
 
 def programs(options):
     """Return the commands of ``twistd`` and ``kvcli``."""
-    if options.release:
-        commit = releases.RELEASES[options.release]
-        return {name: releases.command(commit, name) for name in ("twistd", "kvcli")}
+    if options.last_release:
+        return {name: of_last(name) for name in ("twistd", "kvcli")}
     python = ("env", "-u", "PYTHONPATH", options.python) if options.python else (sys.executable,)
     return {"twistd": (*python, *TWISTD[1:]), "kvcli": (*python, *KVCLI[1:])}
 
@@ -333,11 +332,7 @@ def main():
     )
     add, code = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
     add("sickness", choices=GRACE_SECONDS)
-    code(
-        "--release",
-        choices=("0.9.0", "0.10.0"),
-        help="of the nodes and kvcli, but not of the clients",
-    )
+    code("--last-release", action="store_true", help="for the nodes and kvcli, not the clients")
     code("--python", type=os.path.abspath, help="for them, such as .venv-compiled/bin/python")
     add("--groups", choices=LAYOUTS, default="one")
     add("--seconds", type=int, default=40, help="of the sickness (40)")

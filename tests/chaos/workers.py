@@ -1,8 +1,8 @@
-"""Real workers of three releases share one queue, while they are killed and frozen.
+"""Real workers of today and the last release share one queue, while they are killed and frozen.
 
     python -m tests.chaos.workers [--jobs 5000] [--seed N] [--groups one]
 
-Each release puts a third of the jobs. It exits with 1 unless each job's effect has happened once.
+Each release puts half of the jobs. It exits with 1 unless each job's effect has happened once.
 """
 
 import argparse
@@ -15,7 +15,7 @@ from signal import SIGCONT, SIGSTOP
 
 from kvtwist.blocking import Client
 from kvtwist.testing.processes import Processes
-from tests import releases
+from tests.releases import of_last, of_today
 
 TTL_SECONDS = 2
 STALL_SECONDS_MAX = 120
@@ -31,7 +31,7 @@ jobs, ttl = kv.queue("q", attempts_max=None), {TTL_SECONDS}
 """
 PRODUCER = """
 def put(number):
-    options = {"id": str(number)} if number % 2 and release != "0.3.0" else {}
+    options = {"id": str(number)} if number % 2 else {}
     jobs.put(str(number), delay_seconds=0 if number % 10 else 1, **options)
     if not number % 5:
         jobs.put("")  # its handler just returns, so `work` removes it as it claims the next
@@ -55,19 +55,15 @@ def take():
         except KvtwistError:
             pass
 
-for _ in range(2 if hasattr(jobs, "work") else 6):
+for _ in range(2):
     threading.Thread(target=take).start()
-if hasattr(jobs, "work"):
-    jobs.work(handle, concurrency=4, ttl_seconds=ttl)
+jobs.work(handle, concurrency=4, ttl_seconds=ttl)
 """
 
 
 def run(processes, job_count, random):
     """Returns what is wrong."""
-    pythons = {
-        name: releases.command(releases.RELEASES[name], "python") for name in ("0.3.0", "0.4.0")
-    }
-    pythons["today"], numbers = (sys.executable,), count()
+    pythons, numbers = {"last": of_last("python"), "today": of_today("python")}, count()
 
     def start(source, name, *more):
         command = *pythons[name], "-c", BEGIN + source, processes.peers, name, *map(str, more)

@@ -46,8 +46,9 @@ from tests.django_tasks.framework import (
 )
 from tests.django_tasks.settings import BACKEND, TICK
 from tests.late_refusals import after_no_answer
-from tests.processes import test_readme
-from tests.releases.stored import Stored
+from tests.processes import test_last_examples, test_readme
+from tests.releases import LAST, RELEASES, breaks, checkout
+from tests.releases.stored import Stored, since
 
 SETTINGS = "tests.django_tasks.settings"
 with pytest.MonkeyPatch.context() as patch:
@@ -378,7 +379,7 @@ def test_a_task_with_a_priority_for_another_backend():
     assert (result.task, *outcome(result)) == (task, "SUCCESSFUL", 1, [])
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
+@pytest.mark.parametrize("release", since("0.6.0"))
 def test_the_tasks_that_a_release_has_stored(kvtwist_client, jobs, release):
     stored = Stored(release)
     records = stored.records("backup").items()
@@ -613,39 +614,16 @@ def test_empty_context(pool, jobs, start_worker):
     assert b"2.66 en-us" in jobs.result(ids[1])
 
 
-def test_empty_context_takes_no_abbreviation_from_another_flag():
-    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
-    assert parse(["--e"]).empty_context
-
-
 def test_the_timeout_of_an_async_task_names_its_line(jobs, start_worker):
     result = shop.async_hang.enqueue()
     start_worker("default", "--until-empty", "--pool=process", "--job-timeout=2").wait()
     assert "await asyncio.Event().wait()" in jobs.show(job_id(result)).traceback
 
 
-def test_subclasses_can_read_the_timeout_as_in_each_release():
+def test_subclasses_read_the_timeout_as_seconds_unless_it_names_a_queue():
     parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
-    for flag in ("--job-timeout", "--job"):
-        given = parse([flag, "1m"]).job_timeout
-        assert (given + 1, [*given]) == (61, ["1m"])
+    assert parse(["--job-timeout=1m"]).job_timeout == 60
     assert parse(["--job-timeout=1", "--job-timeout=q=2"]).job_timeout == ["1", "q=2"]
-
-
-def test_subclasses_can_add_to_the_timeouts():
-    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
-    options = vars(parse(["default", "--job-timeout=1m"]))
-    given, more = options["job_timeout"], ["default=2"]
-    assert (given, given, 1 + given) == (60, ["1m"], 61)
-    assert (given + more, more + given) == (["1m", *more], [*more, "1m"])
-    given.append("default=2")
-    (consumer,), _ = kvworker._plan(options, kvworker.PoolOptions())
-    assert consumer.options.timeout_seconds == 2
-
-
-def test_no_color_keeps_its_abbreviation():
-    parse = kvworker.Command().create_parser("manage.py", "kvworker").parse_args
-    assert (parse(["--no"]).no_color, parse([]).no_color) == (True, False)
 
 
 def test_without_the_private_attributes_of_django_and_asgiref(monkeypatch):
@@ -658,12 +636,18 @@ def test_without_the_private_attributes_of_django_and_asgiref(monkeypatch):
 
 @pytest.mark.skipif(django.VERSION < (6,), reason="the guide imports django.tasks")
 def test_the_guide(request):
-    case = test_readme.DocumentTests()
+    """The last release's guide runs too, if its examples differ."""
+    case, page = test_readme.DocumentTests(), test_last_examples.DJANGO_6_PAGE
+    release, broken = checkout(RELEASES[LAST]), {}
     case.addCleanup = request.addfinalizer
     try:
-        case.assert_runs("docs/guides/django-tasks.md")
+        case.assert_runs(page)
+        if test_last_examples.has_changed(release, page):
+            status, output = case.read(page, root=release)
+            broken = {page: output} if status else {}
     except SkipTest as reason:
         pytest.fail(str(reason))
+    assert breaks.complaints(broken, {page} & {*breaks.EXAMPLES}) == [], broken
 
 
 def test_a_task_runs_in_the_trace_that_has_enqueued_it():
@@ -922,13 +906,3 @@ def test_the_log_level_quiets_only_other_libraries(pool, start_worker):
         worker = start_worker("default", "--until-empty", f"--pool={pool}", *flags)
         assert worker.wait() == 0
         assert ("SECRET" in worker.output, "with success" in worker.output) == (not flags, True)
-
-
-def test_a_subclass_keeps_its_own_log_level():
-    class Command(kvworker.Command):
-        def add_arguments(self, parser):
-            super().add_arguments(parser)
-            parser.add_argument("--log-level", type=int)
-
-    options = vars(Command().create_parser("manage.py", "kvworker").parse_args(["--log-level=5"]))
-    assert (options["log_level"], "root_log_level" in options) == (5, False)

@@ -130,7 +130,7 @@ class Gateways:
         self.peers = [f"127.0.0.1:{port}" for port in self.ports]
         self.nodes = [self.start(number) for number in range(count)]
         for node in self.nodes:
-            node.wait_for("(bootstrapped|founded) cluster")  # "founded" until 0.2.0
+            node.wait_for("bootstrapped cluster")
 
     def start(self, number: int) -> Program:
         port = self.ports[number]

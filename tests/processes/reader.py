@@ -19,7 +19,9 @@ of the same name in ``staging/`` provides them. The blocks under a heading there
 under the same heading of the page, and the blocks under "After" and that heading run after them.
 Most pages need only `LOCAL_CLUSTER`, which runs unless the page or its staging starts nodes.
 
-    python -m tests.processes.reader README.md
+    python -m tests.processes.reader README.md [RELEASE]
+
+With the directory of a release, its manual, examples and staging run on today's package.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ from tests.processes.nodes import CHECKOUT, Program
 COMMAND_SECONDS_MAX = 60.0
 PROXY_PORTS = {6379, 8500}
 
-STAGING = Path(__file__).with_name("staging")
+STAGING = "tests/processes/staging"
 LOCAL_CLUSTER = """```sh
 kvcli local 3
 export KVTWIST_PEERS=:8001,:8002,:8003
@@ -155,9 +157,9 @@ def staged(text: str, staging: str) -> Iterator[Block]:
         raise ExampleError(f"the staging needs the heading {min(left)!r}")
 
 
-def staging_of(page: Path) -> str:
+def staging_of(page: Path, root: Path = CHECKOUT) -> str:
     """Return what runs beside the examples of *page*."""
-    own = STAGING / page.name
+    own = root / STAGING / page.name
     staging = own.read_text() if own.exists() else ""
     scripts = (each.code for each in staged(page.read_text(), staging) if each.kind == "sh")
     return staging if any(map(SERVERS.search, scripts)) else LOCAL_CLUSTER + staging
@@ -205,7 +207,7 @@ class Reader:
     :raises ExampleError: a block has no language.
     """
 
-    def __init__(self, text: str, staging: str = "") -> None:
+    def __init__(self, text: str, staging: str = "", root: Path = CHECKOUT) -> None:
         self._blocks = [*staged(text, staging)]
         self._temporary = tempfile.TemporaryDirectory(prefix="kvtwist-reader-")
         self._top = Path(self._temporary.name)
@@ -214,7 +216,7 @@ class Reader:
         self._ports = ports_of(text + staging)
         self._is_settled = True
         self._typed = 0
-        _check_out(self._directory)
+        check_out(self._directory, root)
         self._open_terminal()
 
     def read(self) -> None:
@@ -339,11 +341,14 @@ class Reader:
         self._servers = [each for each in self._servers if each[0] >= before_section]
 
 
-def _check_out(directory: Path) -> None:
-    """Make a directory that looks like a checkout after ``make``."""
+def check_out(directory: Path, root: Path) -> None:
+    """Make a directory that looks like a checkout after ``make``, with the manual of *root*."""
     made_here = ("__pycache__", "*.egg-info", "*.kvtwist", "_trial_temp*", "build", "dist")
     made_here += ("kvtwist-[0-9]*",)  # while `make wheel` runs
     shutil.copytree(CHECKOUT, directory, ignore=shutil.ignore_patterns(".*", *made_here))
+    if root != CHECKOUT:
+        for name in ("docs", "examples"):
+            shutil.copytree(root / name, directory / name, dirs_exist_ok=True)
     (directory / ".venv").mkdir()
     (directory / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
     (directory / ".venv" / "installed").touch()
@@ -379,15 +384,15 @@ def _raise_loopback() -> None:
             fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sH22x", name, flags | _IFF_UP))
 
 
-def main(file: str) -> None:
+def main(file: str, root: Path = CHECKOUT) -> None:
     """Read *file*. Its ports must be free."""
     _raise_loopback()
     try:
-        with closing(Reader(Path(file).read_text(), staging_of(Path(file)))) as reader:
+        with closing(Reader(Path(file).read_text(), staging_of(Path(file), root), root)) as reader:
             reader.read()
     except ExampleError as error:
         sys.exit(f"{file}, {error}")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(sys.argv[1], *map(Path, sys.argv[2:]))

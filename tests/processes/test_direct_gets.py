@@ -20,7 +20,7 @@ from tests.client.test_direct_gets import FORKS, HASTE, PLACES, WARM, DirectHelp
 from tests.client.test_lifetime import START
 from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.layouts import found_with_layout, wait_until_shared
-from tests.releases import RELEASES, command
+from tests.releases import of_last
 
 READS = """
 import sys, zlib
@@ -144,13 +144,12 @@ class SharedLogTests(DirectHelpers, SynchronousTestCase):
         self.assertTrue(self.handed_over(lambda: breaker.get_many([b"1"], consistency="stale"))[1])
 
 
-class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
+class ReleasedNodeTests(SynchronousTestCase):
     def test_plain_reads_at_the_last_release(self):
-        """Its own client makes them with a `Scatter`."""
-        processes, old = Processes(1), RELEASES["0.10.0"]
+        processes = Processes(1)
         self.addCleanup(processes.close)
         options = *processes.command(1)[len(TWISTD) :], "--groups=one"
-        processes.run((*command(old, "twistd"), *options), "old")
+        processes.run((*of_last("twistd"), *options), "old")
         wait_until_shared(processes.peers)
         self.assert_same_reads(processes.peers)
 
@@ -159,7 +158,7 @@ class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
             self.skipTest(why)
         processes = Processes(0)
         self.addCleanup(processes.close)
-        twistd = command(RELEASES["0.10.0"], "twistd")
+        twistd = of_last("twistd")
         (peer,) = Gateways(processes, EtcdMembers(processes, 1).url, 1, twistd).peers
         self.assert_same_reads(peer)
 
@@ -170,24 +169,7 @@ class ReleasedNodeTests(DirectHelpers, SynchronousTestCase):
                 kv.put(key, bytes(1_000_000))
         old, new = (
             subprocess.check_output((*python, "-c", READS, peers), text=True, timeout=100)
-            for python in (command(RELEASES["0.10.0"], "python"), (sys.executable,))
+            for python in (of_last("python"), (sys.executable,))
         )
         self.assertEqual(new.splitlines(), old.splitlines())
         self.assertEqual(len(new.splitlines()), 3 * 64)
-
-    def test_a_node_without_recent_reads_answers(self):
-        self.patch(direct_gets, "ANSWER_SECONDS", 5.0)  # for a busy machine
-        processes = Processes(1)
-        self.addCleanup(processes.close)
-        options = processes.command(1)[len(TWISTD) :]
-        processes.run((*command(RELEASES["0.9.0"], "twistd"), *options), "old").wait_for(
-            "cluster version is"
-        )
-        self.direct = blocking.Client(processes.peers, consistency="recent", timeout_seconds=20)
-        self.addCleanup(self.direct.close)
-        self.direct.put("key", "value")
-        self.assertIn(b'"0.9.0"', processes.kvcli("--json", "status").stdout)
-        self.warm()
-        record, was_handed_over = self.handed_over(lambda: self.direct.get("key"))
-        self.assertEqual((record.value, was_handed_over), (b"value", False))
-        self.assertEqual(self.direct.get_many(["key"]), {"key": record})

@@ -26,7 +26,6 @@ from kvtwist.errors import (
     EngineUnavailable,
     OutcomeUnknown,
     TooLarge,
-    VersionMismatch,
 )
 from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.storage.external import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
@@ -35,9 +34,10 @@ from kvtwist.storage.external.etcd.connection import Response
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import FRESH_SECONDS
 from kvtwist.storage.external.etcd.members import Members
-from tests import releases
+from kvtwist.storage.external.etcd.messages import text
 from tests.processes.databases import EtcdMembers, Gateways, until
-from tests.processes.nodes import Processes, free_ports
+from tests.processes.nodes import SECONDS_MAX, Processes, free_ports
+from tests.releases.stored import Stored
 
 FIG, KIWI, END = DATA + b"fig", DATA + b"kiwi", b"kvtwist/data0"
 QUICK = ("--heartbeat-interval=20", "--election-timeout=100")
@@ -205,49 +205,23 @@ class RestoreTests(EtcdCase):
         self.assertEqual(await put(engine, FIG) + 1, await put(engine, FIG))
 
     @with_reactor
-    async def test_end_of_the_shared_epoch(self):
-        """Data of 0.1.0 has raw revisions for a day, or until a restore that no gateway saw."""
+    async def test_keys_of_the_first_epoch(self):
+        """Data that was stored before any epoch keeps its versions. Later ones are higher, also
+        after a restore."""
         self.start()
-        for _ in range(20):
-            self.etcd.etcdctl("put", "kvtwist/cluster", "1 old")
-        self.assertLess(await put(self.engine(), FIG), 100)
-        self.etcd.etcdctl("snapshot", "save", "saved")
-        self.assertLess(await put(self.engine(clock=lambda: time.time() + 86_000), FIG), 100)
-        later = self.engine(clock=lambda: time.time() + 86_500)
-        self.assertGreater(await put(later, FIG), 10**15)
-        self.etcd.restore("saved")
-        self.assertGreater(await put(self.engine(), FIG), 10**15)
-
-    @with_reactor
-    async def test_old_gateway(self):
-        """Keys of 0.1.0 keep their versions. While one of its gateways still runs, no compare and
-        set succeeds wrongly, and fencing tokens rise. They also rise through a restore."""
-        self.start()
-        old = Gateways(self.processes, self.etcd.url, 1, releases.command("31bb5bb", "twistd"))
-        before = self.client(old)
-        empty, version = await before.put("", "x"), await before.put("fig", "green")
+        rows = sorted(Stored("0.1.0").entries("etcd", is_raw=True), key=lambda row: row[2])
+        for key, data, _ in rows:
+            body = json.dumps({"key": text(key), "value": text(data)}).encode()
+            urlopen(f"http://127.0.0.1:{self.etcd.ports[0]}/v3/kv/put", body, SECONDS_MAX).close()
         self.etcd.etcdctl("snapshot", "save", "saved")
         after = self.client(Gateways(self.processes, self.etcd.url, 1))
-        self.assertEqual(
-            [(each.key, each.version) async for each in after.scan()],
-            [(b"", empty), (b"fig", version)],
-        )
-        later = await after.compare_and_set("fig", "ripe", version=version)
-        with self.assertRaises(VersionMismatch):
-            await before.compare_and_set("fig", "blue", version=version)
-        await before.put("fig", "old")
-        with self.assertRaises(VersionMismatch):
-            await after.compare_and_set("fig", "blue", version=later)
-        tokens = []
-        third = self.client(Gateways(self.processes, self.etcd.url, 1))
-        for client in (after, before, third, before, after):
-            async with client.lock("job") as held:
-                tokens.append(held.token)
-        self.assertEqual(tokens, sorted({*tokens}))
-        old.nodes[0].kill()
-        lost = tokens[-1]
+        version = (await after.get("n")).version
+        self.assertLessEqual(version, len(rows) + 1)
+        self.assertGreater(await after.compare_and_set("n", "7", version=version), 10**15)
+        async with after.lock("job") as held:
+            lost = held.token
         self.etcd.restore("saved")
-        self.assertEqual((await after.get("fig")).version, version)
+        self.assertEqual((await after.get("n")).version, version)
         async with after.lock("job") as held:
             self.assertGreater(held.token, lost)
 

@@ -6,7 +6,6 @@ from collections import Counter
 from kvtwist.node.external import leases
 from kvtwist.node.external.sessions import RESTRICTED_FORGET_EVERY
 from kvtwist.storage.external import DATA
-from tests import releases
 from tests.processes.databases import EtcdMembers, Gateways, current_etcd
 from tests.processes.test_etcd import QUICK, SECRET, EtcdCase, put, with_reactor
 
@@ -23,17 +22,16 @@ class RestrictedUserTests(EtcdCase):
         return Counter(each["lease"] for each in json.loads(found)["kvs"])
 
     @with_reactor
-    async def test_leases_stay_small_beside_an_old_gateway(self):
-        new = self.client(Gateways(self.processes, self.url, 1))
+    async def test_leases_stay_small(self):
+        one = self.client(Gateways(self.processes, self.url, 1))
         for _ in range(4 * RESTRICTED_FORGET_EVERY - 10):
-            await new.put("plain", "")
+            await one.put("plain", "")
         answers = self.keys_by_lease("kvtwist/sessions/")
         self.assertLess(max(answers.values()), 3 * RESTRICTED_FORGET_EVERY)
 
-        twistd = releases.command("bcdd5f67", "twistd")
-        old = self.client(Gateways(self.processes, self.url, 1, twistd))
+        other = self.client(Gateways(self.processes, self.url, 1))
         keys = [f"ttl/{number}" for number in range(900)]
-        for writer, reader, value in ((old, new, b"old"), (new, old, b"new")):
+        for writer, reader, value in ((other, one, b"first"), (one, other, b"second")):
             # In one burst, puts wait for etcd until they are sent again, and take a second place.
             for at in range(0, len(keys), 30):
                 await writer.put_many(dict.fromkeys(keys[at : at + 30], value), ttl_seconds=86_400)

@@ -6,13 +6,11 @@ import json
 import shutil
 import signal
 import socket
-import subprocess
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
 from kvtwist.testing.processes import node_command
-from tests import releases
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, free_ports
 
 
@@ -104,8 +102,7 @@ class IdentityTests(SynchronousTestCase):
         self.assertIn("restart node-1 with --dismiss=", self.kvcli("status", status=3))
         witness.kill()
         old.kill()
-        earlier = (*releases.command(releases.RELEASES["0.5.0"], "kvcli"), "check", directory)
-        self.assertEqual(subprocess.run(earlier, capture_output=True).returncode, 0)
+        self.kvcli("check", str(directory))
         for node in [processes.start(number) for number in (1, 3)]:
             node.wait_for("is back in cluster")
         self.kvcli("get", "k", status=3)

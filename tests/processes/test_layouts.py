@@ -1,4 +1,4 @@
-"""Real clients of the releases notice no switch of the layout."""
+"""Real clients, of today and of the last release, notice no switch of the layout."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ import subprocess
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
-from tests import releases
 from tests.interop.servers import eventually
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
+from tests.releases import of_last, of_today
 
 PROGRAM = str(CHECKOUT / "tests/releases/steady_program.py")
 SHARED = b"partitions share one Raft log"
+CLIENTS = {"last": of_last, "today": of_today}
 ROUNDS = 5
 """Of each program, in each layout."""
 
 
-class OldClientTests(SynchronousTestCase):
+class ClientTests(SynchronousTestCase):
     def setUp(self):
         self.processes = processes = Processes()
         self.addCleanup(processes.close)
@@ -49,7 +50,7 @@ class OldClientTests(SynchronousTestCase):
         eventually("the counters", have_gone_on)
 
     def assert_backs_up(self, version, keys):
-        kvcli = releases.command(releases.RELEASES[version], "kvcli")
+        kvcli = CLIENTS[version]("kvcli")
         done = subprocess.run(
             (*kvcli, f"--peers={self.processes.peers}", "backup", version),
             cwd=self.processes.directory,
@@ -65,13 +66,13 @@ class OldClientTests(SynchronousTestCase):
 
     def test_switches(self):
         """No call fails, no increment is lost or doubled, no watch misses a key, and no lock is
-        lost. Then the oldest and the newest ``kvcli`` back up the shared group."""
+        lost. Then each ``kvcli`` backs up the shared group."""
         programs = {
             version: self.processes.run(
-                (*releases.command(commit, "python"), PROGRAM, self.processes.peers, version),
+                (*command("python"), PROGRAM, self.processes.peers, version),
                 f"program-{version}",
             )
-            for version, commit in releases.RELEASES.items()
+            for version, command in CLIENTS.items()
         }
         for program in programs.values():
             program.wait_for("(?m:^steady$)")
@@ -80,8 +81,6 @@ class OldClientTests(SynchronousTestCase):
         (self.processes.directory / "enough").touch()
         for version, program in programs.items():
             self.assertEqual(program.wait(), 0, f"{version}: {program.output}")
-            self.assertEqual("has watched" in program.output, version != "0.0", version)
         keys = len([*self.kv.scan()])
-        first, *_, last = releases.RELEASES
-        for version in (first, last):
+        for version in CLIENTS:
             self.assert_backs_up(version, keys)

@@ -18,10 +18,10 @@ from kvtwist.errors import Compacted, ConfigurationError, KvtwistError, TooLarge
 from kvtwist.storage.external import open_engine
 from kvtwist.storage.external.postgresql.engine import WRITES_PER_ID
 from kvtwist.storage.external.postgresql.schema import HAS_SLOW_WRITE
-from tests import releases
 from tests.processes.databases import Gateways, until
-from tests.processes.nodes import SECONDS_MAX, Processes, free_ports
+from tests.processes.nodes import SECONDS_MAX, Processes
 from tests.processes.postgresql import PgBouncer, PostgresqlServer, url_of
+from tests.releases.stored import Stored
 
 
 class PostgresqlCase(SynchronousTestCase):
@@ -333,38 +333,27 @@ class SetupTests(PostgresqlCase):
             self.assertEqual(self.start().get("fig").value, b"green")
 
     def test_open_snapshot(self):
-        """A write does not pass the row versions of all earlier ones. The database is of 0.2.0,
-        whose gateway goes on."""
-        old = self.start(twistd=releases.command("bdcecf45", "twistd"))
-        old.put("fig", "")
+        """A write does not pass the row versions of all earlier ones, also in a stored database."""
+        self.server.sql(Stored("0.2.0").file("postgresql.sql").decode())
         new, ids = self.start(), "SELECT id FROM kvtwist_writer ORDER BY id"
         self.assertEqual(self.server.sql(HAS_SLOW_WRITE), "")
         versions = [new.put("fig", "")]
         before = self.server.sql(ids).split()
         versions += [new.put("fig", "") for _ in range(WRITES_PER_ID)]
         until(lambda: self.server.sql(ids).split() != before)
-        versions += [old.put("fig", ""), new.put("fig", "")]
+        versions.append(new.put("fig", ""))
         self.assertEqual(versions, sorted({*versions}))
         self.assertLessEqual(len(self.server.sql(ids).split()), len(before))
 
-    def test_old_gateway(self):
-        """After the migration it refuses writes, also once it was started again."""
-        old = self.start(twistd=releases.command("31bb5bb", "twistd"))
-        version = old.put("fig", "old", ttl_seconds=600)
-        new = self.start()
-        self.assertEqual(new.get("fig")[:2], (b"old", version))
-        new.compare_and_set("fig", "new", version)
-        for _ in range(2):
-            self.assertRaisesRegex(KvtwistError, "upgrade_this_gateway", old.put, "fig", "lost")
-            self.assertEqual(old.get("fig").value, b"new")
-            command = (
-                *releases.command("31bb5bb", "twistd"),
-                "-n",
-                "kvnode",
-                f"--addr=:{free_ports(1)[0]}",
-            )
-            again = self.processes.run((*command, f"--engine={self.server.url}"), "again")
-            again.wait_for("upgrade_this_gateway")
+    def test_the_migration_stops_the_writes_of_format_1(self):
+        """Each of them raises the revision. No handshake can refuse a gateway that shares only the
+        database."""
+        write = "UPDATE kvtwist_revision SET revision = revision + 1"
+        self.server.sql(Stored("0.1.0").file("postgresql.sql").decode())
+        self.server.sql(write)
+        self.start().put("fig", "new")
+        with psycopg.connect(self.server.url) as connection:
+            self.assertRaisesRegex(psycopg.Error, "upgrade_this_gateway", connection.execute, write)
 
 
 class UrlTests(SynchronousTestCase):

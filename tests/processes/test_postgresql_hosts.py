@@ -6,10 +6,13 @@ from unittest import mock
 
 from kvtwist.errors import Unavailable
 from kvtwist.storage.external.postgresql.schema import HAS_SLOW_WRITE
-from tests import releases
 from tests.processes.databases import until
 from tests.processes.postgresql import PgBouncer, own_directory, url_of
 from tests.processes.test_postgresql import PostgresqlCase
+from tests.releases.stored import Stored
+
+CREATE_ROLE = """CREATE ROLE app LOGIN;
+    GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app"""
 
 
 class PoolerForEachTests(PostgresqlCase):
@@ -70,16 +73,13 @@ class HostTests(PostgresqlCase):
         until(lambda: all(reason in self.gateways.trouble() for reason in reasons))
 
 
-class OldGatewayTests(PostgresqlCase):
-    """Beside one of 0.3.0, keys expire, and a role that owns nothing suffices for the second."""
+class SecondGatewayTests(PostgresqlCase):
+    """Keys expire, and a role that owns nothing suffices for the second gateway."""
 
-    OLD = releases.RELEASES["0.3.0"]
-
-    def check(self, first, second):
-        one, gateways = self.start(**first), self.gateways
-        self.server.sql("""CREATE ROLE app LOGIN;
-            GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app""")
-        two = self.start(url_of(self.server.port, user="app"), **second)
+    def test_a_role_that_owns_nothing(self):
+        one, gateways = self.start(), self.gateways
+        self.server.sql(CREATE_ROLE)
+        two = self.start(url_of(self.server.port, user="app"))
         self.check_expiry(one, two)
         self.check_expiry(two, one)
         gateways.nodes[0].kill()
@@ -87,24 +87,20 @@ class OldGatewayTests(PostgresqlCase):
         self.assertNotRegex(self.server.server.output, "deadlock|permission denied")
 
     def check_expiry(self, writer, watcher):
-        scan = watcher.scan()
+        scan = watcher.scan("fig")
         self.assertEqual([*scan], [])
         version = writer.put("fig", "", ttl_seconds=0.5)
         until(lambda: not self.server.sql("SELECT 1 FROM kvtwist_entry WHERE key LIKE '%/fig'"))
         change = next(each for each in watcher.watch(after=scan.cursor) if each.version > version)
         self.assertEqual((change.key, change.kind), (b"fig", "expired"))
 
-    def test_old_one_first(self):
-        self.check({"twistd": releases.command(self.OLD, "twistd")}, {})
+    def test_only_the_owner_replaces_a_stored_function(self):
+        self.server.sql(Stored("0.3.0").file("postgresql.sql").decode())
+        self.server.sql(CREATE_ROLE)
+        clients = [self.start(url_of(self.server.port, user="app"))]
+        self.check_expiry(clients[0], clients[0])
         self.assertEqual(self.server.sql(HAS_SLOW_WRITE), "1")
-
-    def test_owner_replaces_the_function(self):
-        twistd = releases.command(self.OLD, "twistd")
-        old = self.start(twistd=twistd)
-        clients = old, self.start(), self.start(twistd=twistd)
+        clients.append(self.start())
         self.assertEqual(self.server.sql(HAS_SLOW_WRITE), "")
         versions = [client.put("fig", "") for client in clients * 2]
         self.assertEqual(versions, sorted({*versions}))
-
-    def test_new_one_first(self):
-        self.check({}, {"twistd": releases.command(self.OLD, "twistd")})

@@ -302,7 +302,6 @@ class FixtureTests(PluginCase):
         self.assertNotIn("a client used", output)
 
     def test_the_redirection_can_be_turned_off(self) -> None:
-        """These tests were written for 0.4.0."""
         self.export_a_cluster()
         marked = OLD_TESTS + "pytestmark = pytest.mark.kvtwist_no_redirect"
         for tests, *options in (

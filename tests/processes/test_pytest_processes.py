@@ -97,7 +97,7 @@ class ProcessesTests(PluginCase):
 
 class TomlTests(PluginCase):
     def test_numbers_and_lists(self) -> None:
-        """Text works too, as in 0.5.0."""
+        """Text works too."""
         tests = "def test(pytestconfig): pass"
         for table in ("tool.pytest", "tool.pytest.ini_options"):
             for seconds, addresses, expected in (

@@ -34,7 +34,39 @@ kvcli export > before.jsonl
 """
 
 
-class DocumentTests(SynchronousTestCase):
+class ReaderCase(SynchronousTestCase):
+    def assert_runs(self, name: str | Path, *programs: str) -> None:
+        status, output = self.read(name, *programs)
+        self.assertEqual((status, output), (0, ""), output)
+
+    def read(self, name: str | Path, *programs: str, root: Path = CHECKOUT):
+        """Run every example of the document *name*, which needs these *programs*. Return the
+        reader's exit code and output."""
+        for program in programs:
+            if shutil.which(program) is None:
+                raise SkipTest(f"needs {program}")
+        document = root / name
+        processes = Processes(nodes=0)
+        self.addCleanup(processes.close)
+        command = (sys.executable, "-m", "tests.processes.reader", str(document), str(root))
+        reader = processes.run((*self.namespaces(document, root), *command), "reader")
+        self.assertTrue(reader.ends_within(SECONDS_MAX), reader.output)
+        return reader.status, reader.output
+
+    def namespaces(self, document: Path, root: Path = CHECKOUT) -> tuple[str, ...]:
+        """Return the command that runs a program on a network where the document's ports are free;
+        empty if they are free here."""
+        if subprocess.run((*NAMESPACES, "true"), check=False, capture_output=True).returncode == 0:
+            return NAMESPACES
+        for port in ports_of(document.read_text() + staging_of(document, root)):
+            try:
+                socket.create_server(("127.0.0.1", port)).close()
+            except OSError as error:
+                raise SkipTest(f"port {port} is taken, and there are no namespaces") from error
+        return ()
+
+
+class DocumentTests(ReaderCase):
     """Runs the examples of each document, from top to bottom."""
 
     def test_readme(self) -> None:
@@ -160,31 +192,6 @@ class DocumentTests(SynchronousTestCase):
         script = Path(self.mktemp() + ".md").absolute()
         script.write_text(f"```sh\n{KEYS_AT_STAKE}{pasted}kvcli export | cmp - before.jsonl\n```\n")
         self.assert_runs(script)
-
-    def assert_runs(self, name: str | Path, *programs: str) -> None:
-        """Run every example of the document *name*, which needs these *programs*."""
-        for program in programs:
-            if shutil.which(program) is None:
-                raise SkipTest(f"needs {program}")
-        document = CHECKOUT / name
-        processes = Processes(nodes=0)
-        self.addCleanup(processes.close)
-        command = (sys.executable, "-m", "tests.processes.reader", str(document))
-        reader = processes.run((*self.namespaces(document), *command), "reader")
-        self.assertTrue(reader.ends_within(SECONDS_MAX), reader.output)
-        self.assertEqual((reader.status, reader.output), (0, ""), reader.output)
-
-    def namespaces(self, document: Path) -> tuple[str, ...]:
-        """Return the command that runs a program on a network where the document's ports are free;
-        empty if they are free here."""
-        if subprocess.run((*NAMESPACES, "true"), check=False, capture_output=True).returncode == 0:
-            return NAMESPACES
-        for port in ports_of(document.read_text() + staging_of(document)):
-            try:
-                socket.create_server(("127.0.0.1", port)).close()
-            except OSError as error:
-                raise SkipTest(f"port {port} is taken, and there are no namespaces") from error
-        return ()
 
 
 class ReaderTests(SynchronousTestCase):

@@ -1,4 +1,4 @@
-"""Revocations with real nodes: on a full disk, in a backup, and beside release 0.3.0."""
+"""Revocations with real nodes: on a full disk, with a member down, and in a backup."""
 
 import contextlib
 import json
@@ -14,11 +14,8 @@ from kvtwist.storage.rocks import RocksEngine
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.commands import Ping
 from kvtwist.wire.tls import read_credentials
-from tests import releases
-from tests.processes.nodes import KVCLI, SECONDS_MAX, TWISTD, Processes
+from tests.processes.nodes import KVCLI, SECONDS_MAX, Processes
 from tests.storage.test_crashes import RootCase
-
-OLD = "e078201e"
 
 
 class RevocationTests(RootCase):
@@ -36,14 +33,8 @@ class RevocationTests(RootCase):
         self.assertEqual(done.returncode, code, done.stderr)
         return (done.stdout + done.stderr).decode()
 
-    def old_kvcli(self, command):
-        program = (*releases.command(OLD, "kvcli"), f"--peers={self.processes.peers}")
-        arguments = (*program, "--cert=admin.pem", *command.split())
-        return subprocess.run(arguments, cwd=self.path, capture_output=True, timeout=SECONDS_MAX)
-
-    def start(self, number, *options, twistd=TWISTD):
-        usual = self.processes.command(number)[len(TWISTD) :]
-        command = (*twistd, *usual, f"--cert=node-{number}.pem", *options)
+    def start(self, number, *options):
+        command = (*self.processes.command(number), f"--cert=node-{number}.pem", *options)
         node = self.processes.run(command, f"node-{number}")
         node.wait_for("listens on")
         return node
@@ -121,31 +112,26 @@ class RevocationTests(RootCase):
         node = self.start(3, "--data-dir=d3")
         self.assertIn("revoked is damaged", node.output)
 
-    def test_older_members_and_backups(self):
-        old = releases.command(OLD, "twistd")
-        nodes = [self.start(1), self.start(2, twistd=old), self.start(3, twistd=old)]
+    def test_an_absent_member_and_a_backup(self):
+        nodes = [self.start(1), self.start(2), self.start(3)]
         self.kvcli("status --wait")
         nodes[2].kill()
         self.kvcli("cluster set replace-after 77")
         said = self.kvcli("cert revoke web", code=5, seconds=5)
         self.assertIn("not confirmed by node-3 (connection refused).", said)
-        nodes.append(self.start(3, twistd=old))
+        nodes.append(self.start(3))
         self.kvcli("cert client web")
         self.kvcli("cert revoke --again")
         self.assert_refuses(3)
-        self.assertEqual(self.old_kvcli("backup old").returncode, 0)
         self.kvcli("backup new")
         for node in nodes:
             node.kill()
 
-        self.assertIn("accepts revoked certificates", self.kvcli("restore old --id=other"))
-        self.assertEqual(self.old_kvcli("restore new --id=back").returncode, 0)
-        self.assertIn(b"no certificate of x", self.old_kvcli("cert revoke x").stderr)
         for number in (1, 2, 3):
             options = f"--data-dir=new-{number} --partitions=2"
             said = self.kvcli(f"restore new --id=node-{number} {options}")
             self.assertIn("1 revocation, replace-after=77\n", said)
-            last = self.start(number, *options.split(), "--cluster-version-max=4")
+            last = self.start(number, *options.split())
             if number == 1:
                 self.assert_refuses(1)
         self.kvcli("put k v", cert="web")
@@ -155,6 +141,6 @@ class RevocationTests(RootCase):
         self.kvcli("status --wait")
         last.kill()
         self.assertTrue((self.path / "new-3" / "revoked").exists())
-        self.start(3, *options.split(), twistd=old)
+        self.start(3, *options.split())
         self.kvcli("status --wait")
         self.assert_refuses(3)

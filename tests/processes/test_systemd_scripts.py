@@ -68,12 +68,11 @@ cert = 'node.pem'
 data-dir = '{DATA}'
 END
 """
-PACKAGE = f"""
-tar -C /opt -xf {{}}
+PACKAGE = """
+tar -C /opt -xf {}
 cp contrib/systemd/kvtwist* /etc/systemd/system
-cat {OLD} contrib/systemd/kvtwist* | sha256sum > /opt/kvtwist/release.sha256
 """
-"""With `NODE`, a host as the scripts of 0.10.0 have left it."""
+"""With `NODE`, an installed host."""
 OTHER_PYTHON = "mv /opt/kvtwist/lib/python3.* /opt/kvtwist/lib/python3.0"
 """The packages are where the host's Python does not look."""
 

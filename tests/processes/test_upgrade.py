@@ -1,7 +1,4 @@
-"""Real nodes are upgraded one by one, under load.
-
-They begin with the first release of each cluster version, and with the last release.
-"""
+"""Real nodes of the last release are upgraded one by one, and rolled back, under load."""
 
 from __future__ import annotations
 
@@ -13,7 +10,6 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import partial
 from random import Random
 from threading import Event
 from typing import Any
@@ -23,31 +19,19 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__, client
-from kvtwist.blocking import Client, Increment, Put
+from kvtwist.blocking import Client
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
-from kvtwist.errors import Refused
 from kvtwist.kv.loops.reactor import LoopReactor
 from tests.chaos.load import History, Keys, Worker
 from tests.interop.servers import eventually
 from tests.linearizability.judge import assert_linearizable
-from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
-from tests.releases import RELEASES, command
+from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program
+from tests.releases import LAST, RELEASES, git, of_last
 from tests.serializability.banks import Banks
 from tests.serializability.teller import Teller
 
 PARTITIONS = 4
 ACCOUNTS = [f"account:{number}" for number in range(12)]
-OLD_PROGRAM = """
-import os, sys, time
-from kvtwist.blocking import Client
-
-with Client(sys.argv[1]) as kv:
-    count = 0
-    while not os.path.exists("enough"):
-        count += 1
-        assert kv.increment("old program").number == count
-        time.sleep(0.02)
-"""
 OLD_TRANSACTIONS = f"""
 import logging, os, sys, time
 from kvtwist.blocking import Client, Increment
@@ -64,7 +48,7 @@ with Client(sys.argv[1], timeout_seconds=15) as kv:
 
 
 @contextmanager
-def load(peers: str, banks: Banks | None) -> Iterator[History]:
+def load(peers: str, banks: Banks) -> Iterator[History]:
     """Two clients of today's release work on a thread, and three more on *banks*."""
     history, is_over = History(time.monotonic), Event()
 
@@ -85,7 +69,7 @@ def load(peers: str, banks: Banks | None) -> Iterator[History]:
             Worker(reactor, f"c{at}", addresses, keys, history, Random(at), 15) for at in (1, 2)
         ]
         programs = [each.run() for each in workers]
-        programs += [transact(reactor, banks, number) for number in range(3) if banks]
+        programs += [transact(reactor, banks, number) for number in range(3)]
         runs = [Deferred.fromCoroutine(each).asFuture(loop) for each in programs]
         await asyncio.to_thread(is_over.wait)
         for each in workers:
@@ -101,13 +85,18 @@ def load(peers: str, banks: Banks | None) -> Iterator[History]:
         working.result()
 
 
-class UpgradeCase(SynchronousTestCase):
-    release: str
+def last_cluster_version() -> str:
+    """The highest one of the last release, as its manual has it."""
+    page = git("show", f"{RELEASES[LAST]}:docs/operations/upgrades.md").decode()
+    (number,) = re.findall(r"the version of this manual \| 1 to (\d+)", page)
+    return str(number)
 
+
+class UpgradeTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.processes = Processes()
         self.addCleanup(self.processes.close)
-        self.old = command(RELEASES[self.release], "twistd")
+        self.old = of_last("twistd")
 
     def start(self, number: int, twistd: tuple[str, ...], *more: str) -> Program:
         processes = self.processes
@@ -141,13 +130,11 @@ class UpgradeCase(SynchronousTestCase):
             time.sleep(1)
 
     @contextmanager
-    def working(
-        self, old_program: str, banks: Banks | None = None
-    ) -> Iterator[tuple[Program, History]]:
+    def working(self, banks: Banks) -> Iterator[tuple[Program, History]]:
         """No request fails meanwhile: none of today's clients, and none of a program with the old
         client."""
-        python, peers = command(RELEASES[self.release], "python"), self.processes.peers
-        program = self.processes.run((*python, "-c", old_program, peers), "program")
+        python, peers = of_last("python"), self.processes.peers
+        program = self.processes.run((*python, "-c", OLD_TRANSACTIONS, peers), "program")
         with load(peers, banks) as history:
             yield program, history
             operations = history.recorder.operations
@@ -156,29 +143,25 @@ class UpgradeCase(SynchronousTestCase):
         self.assertEqual(program.wait(), 0, program.output)
         self.assertEqual(history.errors, {}, history.examples)
 
-
-class From020Tests(UpgradeCase):
-    release = "0.2.0"
-    cluster_version = 3
-
     def test_roll_and_roll_back(self) -> None:
         """Transactions span nodes of both releases, and the rise of the cluster version. While that
         is held, the old release still opens a directory when all nodes were upgraded."""
+        cluster_version = last_cluster_version()
         for node in [self.start(number, self.old) for number in (1, 2, 3)]:
-            node.wait_for(f"cluster version is {self.cluster_version}")
-        releases = dict.fromkeys(("node-1", "node-2", "node-3"), self.release)
+            node.wait_for(f"cluster version is {cluster_version}")
+        releases = dict.fromkeys(("node-1", "node-2", "node-3"), LAST)
         banks = Banks(time.monotonic)
         there_and_back = (
-            (1, TWISTD, f"--cluster-version-max={self.cluster_version}"),
+            (1, TWISTD, f"--cluster-version-max={cluster_version}"),
             (2, TWISTD),
             (3, TWISTD),
             (2, self.old),
         )
-        with self.working(OLD_TRANSACTIONS, banks) as (program, history):
+        with self.working(banks) as (program, history):
             program.wait_for("(?m:^1$)")
             for number, twistd, *more in (*there_and_back, (1, TWISTD), (2, TWISTD)):
                 nodes = self.restart(number, twistd, *more)["nodes"]
-                releases[f"node-{number}"] = __version__ if twistd is TWISTD else self.release
+                releases[f"node-{number}"] = __version__ if twistd is TWISTD else LAST
                 self.assertEqual({each["name"]: each["software"] for each in nodes}, releases)
                 program.wait_for(f"(?m:^{len(program.output.split()) + 5}$)")
             eventually("50 transactions", lambda: banks.counts["transaction: done"] > 50)
@@ -194,86 +177,3 @@ class From020Tests(UpgradeCase):
         with Client(self.processes.peers) as kv:
             totals = {int(record.value) for record in kv.get_many(ACCOUNTS).values()}
         self.assertEqual(totals, {len(program.output.split())})
-
-
-class From030Tests(From020Tests):
-    release = "0.3.0"
-    cluster_version = 4
-
-
-class From040Tests(From020Tests):
-    release = "0.4.0"
-    cluster_version = 5
-
-
-class From0110Tests(From040Tests):
-    release = "0.11.0"
-
-
-class From010Tests(UpgradeCase):
-    release = "0.1.0"
-
-    def assert_refused(self, node: Program, why: str) -> None:
-        self.assertEqual(node.wait(), 1, node.output)
-        self.assertRegex(node.output, f"(?m)^kvnode: .*{why}$")
-        self.assertNotIn("Traceback", node.output)
-
-    def test_hold_roll_back_and_raise(self) -> None:
-        """No request fails, also none of a program with the old client. After the raise, the old
-        release is refused."""
-        for node in [self.start(number, self.old) for number in (1, 2, 3)]:
-            node.wait_for("(bootstrapped|founded) cluster")  # "founded" until 0.2.0
-        self.status()
-        self.assert_no_transactions(1, 2, 3)
-        with self.working(OLD_PROGRAM) as (_, history):
-            self.roll()
-        self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
-        with Client(self.processes.peers) as kv:
-            self.assertEqual(kv.transaction(*map(Increment, ACCOUNTS)), (1,) * len(ACCOUNTS))
-        self.refuse_the_old_release()
-
-    def test_a_node_from_before_the_first_release(self) -> None:
-        """It cannot be upgraded like this, and today's client says so."""
-        self.start(1, command(RELEASES["0.0"], "twistd")).wait_for("listens")
-        self.assertIn(b"see kvcli migrate", self.processes.kvcli("status").stdout)
-
-    def assert_no_transactions(self, *old: int) -> None:
-        """Whichever node gets one, the error names the *old* members. A batch can be fenced."""
-        with Client(self.processes.peers, timeout_seconds=15) as kv, kv.lock("{job}") as held:
-            kv.put("{job}:state", "", held=held)
-            for key in ACCOUNTS:  # each is the home once
-                for call in (
-                    partial(kv.transaction, Increment(key), Put("z", bytes(100_000))),
-                    partial(kv.update_many, [key], lambda found: dict.fromkeys(found, "5")),
-                    partial(kv.increment, key, held=held),
-                ):
-                    error = str(self.assertRaises(Refused, call))
-                    named = re.findall(r"node-(\d) runs an older release", error)
-                    self.assertEqual(sorted(map(int, named)), [*old], error)
-
-    def roll(self) -> None:
-        status = self.restart(1, TWISTD, "--cluster-version-max=1")
-        releases = {each["name"]: each["software"] for each in status["nodes"]}
-        self.assertEqual(releases, {"node-1": __version__, "node-2": "0.1.0", "node-3": "0.1.0"})
-        self.assertIn("node-3 runs an older release", status["cluster_version_blocked_by"])
-        self.assert_no_transactions(2, 3)
-        self.restart(2, TWISTD)
-        status = self.restart(3, TWISTD)
-        self.assertRegex(status["cluster_version_blocked_by"], "^node-1 holds it [^,]*$")
-        self.restart(2, self.old)
-        self.restart(2, TWISTD)
-        self.restart(1, TWISTD)
-        self.wait_for_the_rise()
-
-    def refuse_the_old_release(self) -> None:
-        options = ("--id=node-4", f"--addr=:{free_ports(1)[0]}", f"--join={self.processes.peers}")
-        joiner = self.processes.run((*self.old, "-n", "kvnode", *options), "node-4")
-        self.assert_refused(joiner, "upgrade kvtwist on node-4")
-        self.assertIn(
-            f"the cluster version is {CLUSTER_VERSION} now", self.processes.nodes[3].output
-        )
-        self.stop(3)
-        self.assert_refused(self.start(3, self.old), "use a later kvtwist")
-        self.start(3, TWISTD).wait_for("is back in cluster")
-        self.status()
-        self.assertNotIn("old copy", self.processes.nodes[3].output)

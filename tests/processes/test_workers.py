@@ -1,4 +1,4 @@
-"""Workers as real processes: signals, crashes, the GIL, and those of release 0.3.0."""
+"""Workers as real processes: signals, crashes, the GIL, and those of the last release."""
 
 import signal
 import sys
@@ -158,9 +158,9 @@ class WorkerTests(SynchronousTestCase):
         self.assertEqual(worker.wait(), 0, worker.output)
         self.assertEqual((self.kv.get("n").value, self.jobs.list()), (b"1", []))
 
-    def test_beside_0_3_0(self):
+    def test_beside_the_last_release(self):
         """Each release alone finishes the other's delayed job, and then both put and work."""
-        old = releases.command(releases.RELEASES["0.3.0"], "python")
+        old = releases.of_last("python")
         self.jobs.put(f"first {time.time() + 3}", id="order-7", delay_seconds=3)
         programs = [self.start(MIXED, "old", old)]
         self.until(lambda: self.kv.get("effect:first"))

@@ -1,9 +1,10 @@
-"""What released commits have stored, and their code, which must keep working with today's."""
+"""The data that each release has stored, and the code of the last release."""
 
 from __future__ import annotations
 
 import atexit
 import io
+import re
 import shutil
 import subprocess
 import sys
@@ -29,6 +30,8 @@ RELEASES = {
     "0.11.0": "79301f12",
 }
 """The commit of each."""
+LAST = [*RELEASES][-1]
+"""Its programs and nodes work beside today's. Of earlier releases, only the data does."""
 REPOSITORY = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).with_name("fixtures")
 _ENTRIES = {
@@ -44,6 +47,12 @@ def git(*arguments: str) -> bytes:
     return done.stdout
 
 
+def changelog() -> dict[str, str]:
+    """The text of each section of today's changelog, in the order of the file."""
+    _, *parts = re.split(r"(?m)^## (.*)\n", (REPOSITORY / "CHANGELOG.md").read_text())
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
 def export(commit: str, directory: Path, *paths: str) -> None:
     """Write these files of *commit*, or all of them, into *directory*."""
     with tarfile.open(fileobj=io.BytesIO(git("archive", commit, *paths))) as files:
@@ -52,14 +61,26 @@ def export(commit: str, directory: Path, *paths: str) -> None:
 
 @cache
 def checkout(commit: str) -> Path:
-    """A temporary directory with the package and the examples of *commit*."""
+    """A temporary directory with the package of *commit*, and the last release's manual."""
     directory = Path(tempfile.mkdtemp(prefix=f"kvtwist-{commit}-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    export(commit, directory, "kvtwist", "twisted", "examples", "README.md")
+    manual = ("docs", "setup.py", "tests/processes") if commit == RELEASES[LAST] else ()
+    export(commit, directory, "kvtwist", "twisted", "examples", "README.md", *manual)
     return directory
 
 
 def command(commit: str, program: str) -> tuple[str, ...]:
     """The command line of ``twistd``, ``kvcli`` or ``python`` with the kvtwist of *commit*."""
     python = ("env", f"PYTHONPATH={checkout(commit)}", sys.executable, "-P")
+    return python if program == "python" else (*python, "-c", _ENTRIES[program])
+
+
+def of_last(program: str) -> tuple[str, ...]:
+    """The `command` of the last release."""
+    return command(RELEASES[LAST], program)
+
+
+def of_today(program: str) -> tuple[str, ...]:
+    """The same command line with today's kvtwist."""
+    python = (sys.executable, "-P")
     return python if program == "python" else (*python, "-c", _ENTRIES[program])

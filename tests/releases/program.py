@@ -1,7 +1,7 @@
-"""A program that uses each method of the first release's client: ``program.py PEERS``.
+"""A program that uses the client's basic methods: ``program.py PEERS``.
 
-It runs with the library of any release. Its caller kills a node when it prints "counting", and
-then creates the file "killed".
+It runs with the library of the last release, and with today's. Its caller kills a node when it
+prints "counting", and then creates the file "killed".
 """
 
 import sys
@@ -64,10 +64,9 @@ async def sessions(client):
     leader, _ = await client.ask_leader(table.partition_of(key), commands.Get, {"key": key})
     assert leader in table.members
     opened = await client.ask(addresses[0], commands.OpenSession, {"key": key, "idle_ms": 60_000})
-    name = "once" if b"once" in dict(commands.Put.arguments) else "request_id"
     writes: dict[Any, Any] = {
-        commands.Increment: ({"key": key, "delta": 1}, name, "version"),
-        commands.PutMany: ({"keys": [key], "values": [b"0"]}, f"{name}s", "versions"),
+        commands.Increment: ({"key": key, "delta": 1}, "request_id", "version"),
+        commands.PutMany: ({"keys": [key], "values": [b"0"]}, "request_ids", "versions"),
     }
     for seq, (command, (arguments, field, result)) in enumerate(writes.items()):
         numbers = (opened["generation"], opened["session"], seq, 0)

@@ -1,4 +1,4 @@
-"""Uses the recipes of 0.3.0 beside its caller, who has today's: ``recipes_program.py PEERS``."""
+"""Uses the recipes beside its caller, who has another release: ``recipes_program.py PEERS``."""
 
 import sys
 

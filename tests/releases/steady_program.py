@@ -1,7 +1,7 @@
-"""Counts, watches and holds a lock, as far as its library can: ``steady_program.py PEERS NAME``.
+"""Counts, watches and holds a lock: ``steady_program.py PEERS NAME``.
 
-It runs with the library of any release, until the file "enough" exists. It prints "steady" when all
-has begun. Any error ends it.
+It runs with the library of the last release or today's, until the file "enough" exists. It prints
+"steady" when all has begun. Any error ends it.
 """
 
 import sys
@@ -27,8 +27,7 @@ async def count(reactor, client, name, held):
         )
         assert {each.number for each in counted} == {number}, (number, counted)
         await client.put(f"{name}/seen/{number}", "")
-        if held:
-            await client.put(f"{{{name}}}/guarded", str(number), held=held)
+        await client.put(f"{{{name}}}/guarded", str(number), held=held)
         if number == 1:
             print("steady", flush=True)
         await task.deferLater(reactor, PAUSE_SECONDS)
@@ -49,15 +48,11 @@ async def watch(client, name, cursor):
 
 async def main(reactor):
     client, name = Client(reactor, sys.argv[1]), sys.argv[2]
-    if hasattr(client, "watch"):
-        scan = client.scan(f"{name}/seen/")
-        assert [item async for item in scan] == []
-        async with client.lock(f"{{{name}}}/lock", ttl_seconds=LOCK_SECONDS) as held:
-            work = watch(client, name, scan.cursor), count(reactor, client, name, held)
-            await defer.gatherResults([*map(defer.ensureDeferred, work)], consumeErrors=True)
-        print("has watched and held a lock")
-    else:
-        await count(reactor, client, name, None)
+    scan = client.scan(f"{name}/seen/")
+    assert [item async for item in scan] == []
+    async with client.lock(f"{{{name}}}/lock", ttl_seconds=LOCK_SECONDS) as held:
+        work = watch(client, name, scan.cursor), count(reactor, client, name, held)
+        await defer.gatherResults([*map(defer.ensureDeferred, work)], consumeErrors=True)
     await client.close()
 
 

@@ -5,7 +5,19 @@ from __future__ import annotations
 import json
 import lzma
 
-from tests.releases import FIXTURES, RELEASES
+from tests.releases import FIXTURES, LAST, RELEASES
+
+
+def since(first):
+    """The release *first*, and all later ones."""
+    return [*RELEASES][[*RELEASES].index(first) :]
+
+
+def case_for(name, version, *bases, **attributes):
+    """A test class for the data of a release, such as ``Backup070Tests`` or ``BackupLastTests``."""
+    name += f"{'Last' if version == LAST else version.replace('.', '')}Tests"
+    attributes |= {"stored": Stored(version), "__module__": bases[0].__module__}
+    return {name: type(name, bases, attributes)}
 
 
 class Stored:

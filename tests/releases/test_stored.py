@@ -1,4 +1,7 @@
-"""Data that real processes of each release have written opens whole: real RocksDB, virtual time."""
+"""Data that real processes of each release have written opens whole: real RocksDB, virtual time.
+
+`FORMATS` makes the test classes. A release that changes no format needs nothing here.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Client, Delete
+from kvtwist.client import Client, Delete, Put
 from kvtwist.core.address import parse_address
+from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.server import Proxy
@@ -31,11 +35,12 @@ from kvtwist.wire.request_id import pack_request_id, unpack_request_id
 from tests.archives import extract
 from tests.engines.dictionary import DictionaryEngine
 from tests.redis.simulated import Caller, InlineLua
+from tests.releases import LAST
 from tests.releases.holders import Holders
 from tests.releases.orders import Orders
 from tests.releases.reports import Reports
 from tests.releases.schedules import Schedules
-from tests.releases.stored import Stored
+from tests.releases.stored import Stored, case_for, since
 from tests.releases.videos import Videos
 from tests.simulated import Network
 
@@ -43,6 +48,7 @@ from tests.simulated import Network
 class StoredCase(SynchronousTestCase):
     stored: Stored
     kind: str
+    is_thorough: bool
 
     def setUp(self):
         self.network = Network()
@@ -178,10 +184,36 @@ class Archive:
             data_dir = self.folder / f"{name}.kvtwist"
             self.start(NodeConfig(name, address, founders=peers, partitions=2, data_dir=data_dir))
 
+    def keys(self, transaction):
+        return [*map(bytes.fromhex, self.stored.expected(self.kind)[transaction])]
 
-class Directories(Archive):
+    def assert_works_with(self, *numbers):
+        """A majority has all keys, and commits a transaction across partitions."""
+        self.start_nodes(*numbers)
+        self.assert_whole(self.kind)
+        keys = [*{partition_of(key, 2): key for key in (b"a", b"b", b"c", b"d")}.values()]
+        self.network.result_of(self.client.transaction(*(Put(key, "new") for key in keys)))
+        found = self.network.result_of(self.client.get_many(keys))
+        self.assertEqual([each.value for each in found.values()], [b"new"] * 2)
+
+
+class KilledNodes(Archive):
     """Three nodes were killed at the moment when their last write was answered."""
 
+    def test_all_nodes(self):
+        self.start_nodes(1, 2, 3)
+        self.assert_whole(self.kind)
+        self.assert_remembers(self.kind)
+        self.assert_map()
+        if self.is_thorough:
+            self.assert_goes_on(self.kind)
+
+    def assert_map(self):
+        topology, expected = self.node.cluster.topology, self.stored.expected(self.kind)
+        self.assertEqual([*topology.revoked], expected.get("revoked", []))
+
+
+class Directories(KilledNodes):
     kind = "directories"
 
     def test_check(self):
@@ -193,91 +225,28 @@ class Directories(Archive):
             any(each.header and each.last_index > each.header.applied_index for each in groups)
         )
 
-    def test_all_nodes(self):
-        self.start_nodes(1, 2, 3)
-        self.assert_whole(self.kind)
-        self.assert_remembers(self.kind)
-        self.assert_goes_on(self.kind)
-
     def test_without_node_1(self):
-        self.start_nodes(2, 3)
-        self.assert_whole(self.kind)
+        self.assert_works_with(2, 3)
+
+
+class DirectoriesWithSetting(Directories):
+    def assert_map(self):
+        super().assert_map()
+        self.assertEqual(self.node.cluster.topology.preferred, "node:node-1")
+
+
+class Majorities:
+    def test_without_node_1(self):
+        self.assert_works_with(2, 3)
 
     def test_without_node_2(self):
-        self.start_nodes(1, 3)
-        self.assert_whole(self.kind)
+        self.assert_works_with(1, 3)
 
     def test_without_node_3(self):
-        self.start_nodes(1, 2)
-        self.assert_whole(self.kind)
+        self.assert_works_with(1, 2)
 
 
-class Backup:
-    kind = file = "backup"
-
-    def start_restored(self, partitions=None):
-        file, data_dir = self.folder / "backup", self.folder / "restored"
-        file.write_bytes(self.stored.file(self.file))
-        with file.open("rb") as stream:
-            restore(stream, data_dir, "new", "1" * 32, RocksEngine, None, partitions)
-        self.start(
-            NodeConfig("new", parse_address(":8001"), partitions=partitions or 2, data_dir=data_dir)
-        )
-
-    def test_restore_into_one_partition(self):
-        self.start_restored(1)
-        self.assert_whole("backup")
-        self.assert_goes_on("backup")
-
-    def test_restore(self):
-        self.start_restored()
-        self.assert_whole("backup")
-        self.assert_goes_on("backup")
-
-
-class Gateways:
-    """The entries of real engines, in a dictionary. `tests.processes.test_old_programs` puts them
-    into real engines again."""
-
-    def check(self, kind):
-        engine = DictionaryEngine(self.host.seconds)
-        for key, data, revision in self.stored.entries(kind):
-            engine._entries[key] = Entry(data, revision), NO_LEASE
-            engine._revision = max(engine._revision, revision)
-        self.kind = kind
-        self.start(
-            NodeConfig("gate", parse_address(":8001"), engine="etcd://unused"),
-            open_engine=lambda *_: engine,
-        )
-        self.assert_whole(kind)
-        self.assert_remembers(kind)
-        self.assert_goes_on(kind)
-
-    def test_etcd(self):
-        self.check("etcd")
-
-    def test_postgresql(self):
-        self.check("postgresql")
-
-
-class Directories010Tests(Directories, StoredCase):
-    stored = Stored("0.1.0")
-
-
-class Backup010Tests(Backup, StoredCase):
-    stored = Stored("0.1.0")
-
-
-class Gateways010Tests(Gateways, StoredCase):
-    stored = Stored("0.1.0")
-
-
-class Directories020Tests(Directories, StoredCase):
-    stored = Stored("0.2.0")
-
-    def keys(self, transaction):
-        return [*map(bytes.fromhex, self.stored.expected("directories")[transaction])]
-
+class OpenTransactions(Majorities):
     def test_transactions_are_open(self):
         """In the state of each node, and not only in its log."""
         for path in self.folder.iterdir():
@@ -304,22 +273,7 @@ class Directories020Tests(Directories, StoredCase):
         self.assert_redis_keys("directories")
 
 
-class Backup020Tests(Backup, StoredCase):
-    stored = Stored("0.2.0")
-
-    def test_redis(self):
-        self.start_restored()
-        self.network.run(5)
-        self.assert_redis_keys("backup")
-
-
-class Gateways020Tests(Gateways, StoredCase):
-    stored = Stored("0.2.0")
-
-
-class Directories030Tests(Directories020Tests):
-    stored = Stored("0.3.0")
-
+class SharedLocks(OpenTransactions):
     def test_transactions_are_open(self):
         """An undecided one has no record at its home, only an intent in the other partition."""
         for path in self.folder.iterdir():
@@ -330,32 +284,14 @@ class Directories030Tests(Directories020Tests):
                 found = [locks[key] for key in self.keys(name) if key in locks]
                 self.assertEqual(found, [name != "shared"], name)
 
-    def test_the_setting_stays_and_the_shared_lock_ends(self):
+    def test_the_shared_lock_ends(self):
         self.start_nodes(1, 2, 3)
         self.network.run(5)
-        self.assertEqual(self.network.result_of(self.client.topology()).preferred, "node:node-1")
         for key in self.keys("shared"):
             self.assertTrue(self.network.result_of(self.client.delete(key)))
 
 
-class Backup030Tests(Backup020Tests):
-    stored = Stored("0.3.0")
-
-
-class Gateways030Tests(Gateways, StoredCase):
-    stored = Stored("0.3.0")
-
-
-class Directories040Tests(Directories030Tests):
-    stored = Stored("0.4.0")
-
-    def test_revocations(self):
-        self.start_nodes(1, 2, 3)
-        self.assertEqual([*self.topology().revoked], self.stored.expected(self.kind)["revoked"])
-
-
-class SharedLog040Tests(Directories, StoredCase):
-    stored = Stored("0.4.0")
+class SharedLog(KilledNodes):
     kind = "shared"
     layouts = ("one", "one", "one")
 
@@ -369,15 +305,12 @@ class SharedLog040Tests(Directories, StoredCase):
             found.append("sealed" if topology.seal else "one" if topology.is_shared else "each")
         self.assertCountEqual(found, self.layouts)
 
-    def test_the_switch_ends_and_can_be_undone(self):
-        self.start_nodes(1, 2, 3)
-        self.assertTrue(self.topology().is_shared)
-        self.network.result_of(self.client.change_map("set", "groups", "each"))
-        self.assertFalse(self.topology().is_shared)
-        self.assert_whole(self.kind)
+    def assert_map(self):
+        super().assert_map()
+        self.assertTrue(self.node.cluster.topology.is_shared)
 
 
-class Sealed040Tests(SharedLog040Tests):
+class Sealed(SharedLog):
     kind = "sealed"
     layouts = ("sealed", "sealed", "sealed")
 
@@ -387,29 +320,83 @@ class Sealed040Tests(SharedLog040Tests):
         return pack_request_id(self.topology().row_of(0).generation, *rest)
 
 
-class HalfSwitched040Tests(Sealed040Tests):
+class HalfSwitched(Sealed):
     kind = "half-switched"
     layouts = ("one", "one", "sealed")
 
 
-class Backup040Tests(Backup020Tests):
-    stored = Stored("0.4.0")
+class SwitchBack(Majorities):
+    def test_the_switch_ends_and_can_be_undone(self):
+        self.start_nodes(1, 2, 3)
+        self.assertTrue(self.topology().is_shared)
+        self.network.result_of(self.client.change_map("set", "groups", "each"))
+        self.assertFalse(self.topology().is_shared)
+        self.assert_whole(self.kind)
 
-    def assert_policy(self, backup_format, revocations):
-        magic = b"kvtwist backup\n"
-        self.assertEqual(self.stored.file(self.file)[len(magic)], backup_format)
+
+class Accused(Archive):
+    kind = "accused"
+
+    def test_the_old_copy_does_not_vote(self):
+        self.start_nodes(3, 1)
+        self.network.run(5)
+        self.assertRaises(Unavailable, self.network.result_of, self.client.get("k"))
+        status = self.network.result_of(self.client.ask(self.address, Status, {}))
+        self.assertIn(self.stored.expected(self.kind)["accusation"], repr(status))
+        self.start_nodes(2)
+        self.network.run(10)
+        self.assertEqual(self.network.result_of(self.client.get("k")).value, b"acknowledged")
+
+
+class Backup:
+    kind = file = "backup"
+
+    def start_restored(self, partitions=None):
+        file, data_dir = self.folder / "backup", self.folder / "restored"
+        file.write_bytes(self.stored.file(self.file))
+        with file.open("rb") as stream:
+            restore(stream, data_dir, "new", "1" * 32, RocksEngine, None, partitions)
+        self.start(
+            NodeConfig("new", parse_address(":8001"), partitions=partitions or 2, data_dir=data_dir)
+        )
+
+    def assert_restores(self):
         self.start_restored()
-        topology, revoked = self.topology(), self.stored.expected("backup")["revoked"]
-        self.assertEqual([*topology.revoked], revoked[:revocations])
         self.assert_whole("backup")
 
-    def test_revocations_in_the_header(self):
-        self.assert_policy(2, revocations=1)
+    def test_restore(self):
+        """One node is cheap, so this uses all recipes of each release."""
+        self.assert_restores()
+        self.assert_goes_on("backup")
+
+
+class BackupWithRevocations(Backup):
+    def assert_restores(self, backup_format=2, revocations=1):
+        magic, revoked = b"kvtwist backup\n", self.stored.expected("backup")["revoked"]
+        self.assertEqual(self.stored.file(self.file)[len(magic)], backup_format)
+        super().assert_restores()
+        self.assertEqual([*self.node.cluster.topology.revoked], revoked[:revocations])
 
     def test_format_3(self):
         self.file = "backup-3"
-        self.assert_policy(3, revocations=90)
+        self.assert_restores(3, revocations=90)
 
+
+class OnePartition:
+    def test_restore_into_one_partition(self):
+        self.start_restored(1)
+        self.assert_whole("backup")
+        self.assert_goes_on("backup")
+
+
+class RestoredRedis(OnePartition):
+    def test_redis(self):
+        self.start_restored()
+        self.network.run(5)
+        self.assert_redis_keys("backup")
+
+
+class RestoredJobs(RestoredRedis):
     def orders(self):
         self.start_restored()
         self.network.run(5)
@@ -425,208 +412,64 @@ class Backup040Tests(Backup020Tests):
         self.result(self.orders().put_each_again())
 
 
-class Gateways040Tests(Gateways, StoredCase):
-    stored = Stored("0.4.0")
-
-
-class Directories050Tests(Directories040Tests):
-    stored = Stored("0.5.0")
-
-
-class SharedLog050Tests(SharedLog040Tests):
-    stored = Stored("0.5.0")
-
-
-class Sealed050Tests(Sealed040Tests):
-    stored = Stored("0.5.0")
-
-
-class HalfSwitched050Tests(HalfSwitched040Tests):
-    stored = Stored("0.5.0")
-
-
-class Backup050Tests(Backup040Tests):
-    stored = Stored("0.5.0")
-
-
-class Gateways050Tests(Gateways040Tests):
-    stored = Stored("0.5.0")
-
-
-class Directories060Tests(Directories040Tests):
-    stored = Stored("0.6.0")
-
-
-class SharedLog060Tests(SharedLog040Tests):
-    stored = Stored("0.6.0")
-
-
-class Sealed060Tests(Sealed040Tests):
-    stored = Stored("0.6.0")
-
-
-class HalfSwitched060Tests(HalfSwitched040Tests):
-    stored = Stored("0.6.0")
-
-
-class Backup060Tests(Backup040Tests):
-    stored = Stored("0.6.0")
-
-
-class Gateways060Tests(Gateways040Tests):
-    stored = Stored("0.6.0")
-
-
-class Accused060Tests(Archive, StoredCase):
-    stored = Stored("0.6.0")
-    kind = "accused"
-
-    def test_the_old_copy_does_not_vote(self):
-        self.start_nodes(3, 1)
-        self.network.run(5)
-        self.assertRaises(Unavailable, self.network.result_of, self.client.get("k"))
-        status = self.network.result_of(self.client.ask(self.address, Status, {}))
-        self.assertIn(self.stored.expected(self.kind)["accusation"], repr(status))
-        self.start_nodes(2)
-        self.network.run(10)
-        self.assertEqual(self.network.result_of(self.client.get("k")).value, b"acknowledged")
-
-
-class Directories070Tests(Directories040Tests):
-    stored = Stored("0.7.0")
-
-
-class SharedLog070Tests(SharedLog040Tests):
-    stored = Stored("0.7.0")
-
-
-class Sealed070Tests(Sealed040Tests):
-    stored = Stored("0.7.0")
-
-
-class HalfSwitched070Tests(HalfSwitched040Tests):
-    stored = Stored("0.7.0")
-
-
-class Backup070Tests(Backup040Tests):
-    stored = Stored("0.7.0")
-
-
-class Gateways070Tests(Gateways040Tests):
-    stored = Stored("0.7.0")
-
-
-class Accused070Tests(Accused060Tests):
-    stored = Stored("0.7.0")
-
-
-class Directories080Tests(Directories040Tests):
-    stored = Stored("0.8.0")
-
-
-class SharedLog080Tests(SharedLog040Tests):
-    stored = Stored("0.8.0")
-
-
-class Sealed080Tests(Sealed040Tests):
-    stored = Stored("0.8.0")
-
-
-class HalfSwitched080Tests(HalfSwitched040Tests):
-    stored = Stored("0.8.0")
-
-
-class Backup080Tests(Backup040Tests):
-    stored = Stored("0.8.0")
-
-
-class Gateways080Tests(Gateways040Tests):
-    stored = Stored("0.8.0")
-
-
-class Accused080Tests(Accused060Tests):
-    stored = Stored("0.8.0")
-
-
-class Directories090Tests(Directories040Tests):
-    stored = Stored("0.9.0")
-
-
-class SharedLog090Tests(SharedLog040Tests):
-    stored = Stored("0.9.0")
-
-
-class Sealed090Tests(Sealed040Tests):
-    stored = Stored("0.9.0")
-
-
-class HalfSwitched090Tests(HalfSwitched040Tests):
-    stored = Stored("0.9.0")
-
-
-class Backup090Tests(Backup040Tests):
-    stored = Stored("0.9.0")
-
-
-class Gateways090Tests(Gateways040Tests):
-    stored = Stored("0.9.0")
-
-
-class Accused090Tests(Accused060Tests):
-    stored = Stored("0.9.0")
-
-
-class Directories0100Tests(Directories040Tests):
-    stored = Stored("0.10.0")
-
-
-class SharedLog0100Tests(SharedLog040Tests):
-    stored = Stored("0.10.0")
-
-
-class Sealed0100Tests(Sealed040Tests):
-    stored = Stored("0.10.0")
-
-
-class HalfSwitched0100Tests(HalfSwitched040Tests):
-    stored = Stored("0.10.0")
-
-
-class Backup0100Tests(Backup040Tests):
-    stored = Stored("0.10.0")
-
-
-class Gateways0100Tests(Gateways040Tests):
-    stored = Stored("0.10.0")
-
-
-class Accused0100Tests(Accused060Tests):
-    stored = Stored("0.10.0")
-
-
-class Directories0110Tests(Directories040Tests):
-    stored = Stored("0.11.0")
-
-
-class SharedLog0110Tests(SharedLog040Tests):
-    stored = Stored("0.11.0")
-
-
-class Sealed0110Tests(Sealed040Tests):
-    stored = Stored("0.11.0")
-
-
-class HalfSwitched0110Tests(HalfSwitched040Tests):
-    stored = Stored("0.11.0")
-
-
-class Backup0110Tests(Backup040Tests):
-    stored = Stored("0.11.0")
-
-
-class Gateways0110Tests(Gateways040Tests):
-    stored = Stored("0.11.0")
-
-
-class Accused0110Tests(Accused060Tests):
-    stored = Stored("0.11.0")
+class Gateways:
+    """The entries of real engines, in a dictionary. `tests.processes.test_gateway_data` puts them
+    into real engines again."""
+
+    def check(self, kind):
+        engine = DictionaryEngine(self.host.seconds)
+        for key, data, revision in self.stored.entries(kind):
+            engine._entries[key] = Entry(data, revision), NO_LEASE
+            engine._revision = max(engine._revision, revision)
+        self.kind = kind
+        self.start(
+            NodeConfig("gate", parse_address(":8001"), engine="etcd://unused"),
+            open_engine=lambda *_: engine,
+        )
+        self.assert_whole(kind)
+        self.assert_remembers(kind)
+        if self.is_thorough:
+            self.assert_goes_on(kind)
+
+    def test_etcd(self):
+        self.check("etcd")
+
+    def test_postgresql(self):
+        self.check("postgresql")
+
+
+FORMATS = {
+    "Directories": {
+        "0.1.0": (Directories, Majorities),
+        "0.2.0": (Directories, OpenTransactions),
+        "0.3.0": (DirectoriesWithSetting, SharedLocks),
+        "0.4.0": (DirectoriesWithSetting, SharedLocks),
+    },
+    "SharedLog": {"0.4.0": (SharedLog, SwitchBack)},
+    "Sealed": {"0.4.0": (Sealed, SwitchBack)},
+    "HalfSwitched": {"0.4.0": (HalfSwitched, SwitchBack)},
+    "Accused": {"0.6.0": (Accused,)},
+    "Backup": {
+        "0.1.0": (Backup, OnePartition),
+        "0.2.0": (Backup, RestoredRedis),
+        "0.3.0": (Backup, RestoredRedis),
+        "0.4.0": (BackupWithRevocations, RestoredJobs),
+    },
+    "Gateways": dict.fromkeys(("0.1.0", "0.2.0", "0.3.0", "0.4.0"), (Gateways,)),
+}
+"""The tests of each kind of archive, by the first release of each format. All releases of a format
+get the first class. Its first release and `LAST` are tested thoroughly, and get all classes."""
+
+
+def cases():
+    found = {}
+    for name, formats in FORMATS.items():
+        for version in since(next(iter(formats))):
+            first = [each for each in formats if version in since(each)][-1]
+            is_thorough = version in (first, LAST)
+            bases = formats[first] if is_thorough else formats[first][:1]
+            found |= case_for(name, version, *bases, StoredCase, is_thorough=is_thorough)
+    return found
+
+
+globals().update(cases())

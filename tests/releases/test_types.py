@@ -8,10 +8,60 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist import errors
 from tests.releases import signatures
-from tests.releases.surface import defined_types, public_paths, without_public_path
 
 API = Path(__file__).resolve().parents[2] / "docs/reference/api.md"
+NAMES = {
+    "kvtwist": "__version__",
+    "kvtwist.cli.main": "main",
+    "kvtwist.core.address": "Address parse_address",
+    "kvtwist.django.cache": "KvtwistCache",
+    "kvtwist.django.sessions": "SessionStore",
+    "kvtwist.django.tasks": "KvtwistBackend",
+    "kvtwist.http.tap": "makeService",
+    "kvtwist.node.limits": "Limits",
+    "kvtwist.redis.tap": "makeService",
+    "kvtwist.service": "Node NodeConfig",
+    "kvtwist.tap": "Options makeService",
+    "kvtwist.testing.django_runner": "KvtwistRunner",
+    "kvtwist.testing.pytest_plugin": "kvtwist_client kvtwist_cluster RealCluster",
+    "kvtwist.wire.batches": "CONDITIONS OPERATIONS",
+}
+EXPORTING = (
+    "kvtwist.aio",
+    "kvtwist.blocking",
+    "kvtwist.client",
+    "kvtwist.django.cache",
+    "kvtwist.django.sessions",
+    "kvtwist.service",
+    "kvtwist.testing",
+    "kvtwist.testing.pytest_plugin",
+    "kvtwist.otel",
+    "kvtwist.typed",
+)
+
+
+def public_paths():
+    paths = [f"{where}.{name}" for where, text in NAMES.items() for name in text.split()]
+    paths += [f"{where}.{name}" for where in EXPORTING for name in import_module(where).__all__]
+    return paths + [
+        f"kvtwist.errors.{name}"
+        for name, each in vars(errors).items()
+        if getattr(each, "__module__", "").startswith("kvtwist")
+    ]
+
+
+def defined_types():
+    """The public types, and all in their signatures, as `signatures.reachable` has them."""
+    paths = [path for path in public_paths() if path != "kvtwist.tap.Options"]  # twistd calls it
+    return signatures.reachable(paths)
+
+
+def without_public_path():
+    """Those of `defined_types` that programs can only import from an internal module."""
+    public = {found[0] for path in public_paths() if (found := signatures.definition(path))}
+    return {path: origin for path, origin in defined_types().items() if path not in public}
 
 
 class TypeTests(SynchronousTestCase):

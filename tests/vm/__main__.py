@@ -15,11 +15,10 @@ import traceback
 from contextlib import closing, suppress
 from pathlib import Path
 
-from tests.releases import RELEASES
+from tests.releases import LAST, RELEASES
 from tests.times import HEADING, row
 from tests.vm.changes import choose_parts
 from tests.vm.compose import Compose
-from tests.vm.images import LAST_RELEASE
 from tests.vm.kubernetes import Kubernetes
 from tests.vm.machine import Machine
 from tests.vm.systemd import Systemd
@@ -58,7 +57,7 @@ def main(names):
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machine ends too
     directory = Path(os.environ.get("VM_DIR") or CHECKOUT / "build/vm").resolve()
     directory.mkdir(parents=True, exist_ok=True)
-    make_disk = "tests/vm/disk.sh", directory, sys.executable, RELEASES[LAST_RELEASE]
+    make_disk = "tests/vm/disk.sh", directory, sys.executable, RELEASES[LAST]
     start = os.times()
     if subprocess.call(make_disk, cwd=CHECKOUT):
         sys.exit("cannot make the machine's disk")

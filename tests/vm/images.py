@@ -12,9 +12,8 @@ import tarfile
 from pathlib import Path
 
 from kvtwist import __version__
-from tests.releases import RELEASES, REPOSITORY
+from tests.releases import LAST, REPOSITORY
 
-LAST_RELEASE = [*RELEASES][-1]
 PAUSE = "trap exit TERM INT; while :; do /bin/busybox sleep 1d & wait; done"
 """The first process of a pod, which reaps orphans."""
 
@@ -51,7 +50,7 @@ def save(path, layers, images):
 
 def main(root):
     config = dockerfile_config()
-    released = {f"kvtwist:{LAST_RELEASE}": (config, "slim", "volume", LAST_RELEASE)}
+    released = {f"kvtwist:{LAST}": (config, "slim", "volume", LAST)}
     others = {
         f"kvtwist:{__version__}": (config, "slim", "volume", __version__),
         "shop:1": (config | {"WorkingDir": "/srv/shop"}, "slim", "volume", __version__, "shop"),

@@ -5,7 +5,7 @@ from unittest import TestCase
 
 from kvtwist import __version__
 from tests.manual import block
-from tests.vm.images import LAST_RELEASE
+from tests.releases import LAST
 
 
 class Part(TestCase):
@@ -48,7 +48,7 @@ class Part(TestCase):
 
     def assert_upgrades(self, script, kvcli):
         """*script* takes all nodes from the last release to this one."""
-        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {LAST_RELEASE} [^;]*$")
+        self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {LAST} [^;]*$")
         self.sh(script)
         self.assertRegex(self.sh(f"{kvcli} status"), f"kvtwist {__version__} [^;]*$")
 

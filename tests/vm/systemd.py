@@ -7,8 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.manual import DOCS, block, blocks_by_section
-from tests.releases import RELEASES, export
-from tests.vm.images import LAST_RELEASE
+from tests.releases import LAST, RELEASES, export
 from tests.vm.part import Part
 
 HOSTS = ("kv1", "kv2", "kv3")
@@ -49,7 +48,7 @@ class Systemd(Part):
         """Its own guide installs it, because today's may have options that it refuses."""
         self.sh("start-hosts")
         with TemporaryDirectory() as released:
-            export(RELEASES[LAST_RELEASE], Path(released))
+            export(RELEASES[LAST], Path(released))
             self.follow("Certificates", Path(released, "docs"))
             (install,) = blocks_by_section(Path(released, "docs"))["Install"]
         self.sh(f"cp kv?.pem /released; cd /released\n{install}")  # its wheel and its scripts

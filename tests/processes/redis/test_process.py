@@ -120,7 +120,7 @@ class LocalTests(SynchronousTestCase):
         self.port = self.enterContext(free_ports_in_a_row(3))
         self.processes = self.enterContext(closing(Processes(nodes=0)))
         ports = f"--port={self.port + 1}", f"--redis-port={self.port}"
-        self.command = (*KVCLI, "local", "2", "--http=0", *ports)
+        self.command = (*KVCLI, "local", "2", "--dashboard-port=0", *ports)
 
     def test_until_it_is_stopped(self):
         local = self.processes.run(self.command, "local")
