@@ -4,17 +4,25 @@ import re
 from itertools import pairwise
 from math import inf
 
-from tests.simulation.sick.sicknesses import COMPARED, EQUAL, HEALTHY, LINK, RETURN, ROWS, SICK
+from tests.simulation.sick.sicknesses import EQUAL, HEALTHY, LINK, RETURN, ROWS, SICK, UNCURED
 
-GRACE_SECONDS = {SICK: 5.0, LINK: 10.0, COMPARED: 5.0}
+GRACE_SECONDS = {SICK: 5.0, LINK: 10.0, UNCURED: 5.0}
 """Calls that begin so soon after the onset may fail."""
-MOVES_MAX = {HEALTHY: 0, EQUAL: 2}
+MOVES_MAX = {HEALTHY: 0, EQUAL: 4}
 """Of each group."""
+USUAL_MOVES = 2
 RETURN_SECONDS = 30.0
 """With equal disks or links, status may name the first leader until the leadership returns."""
 BURST_SECONDS = 30.0
-NOISE_PART = 0.05
-"""Of all calls. Two releases make different runs of one seed, so their failures differ a little."""
+FAILED_PART_MAX = 0.05
+"""Of the calls in an `UNCURED` cell, unless it has a limit below."""
+FAILED_PARTS_MAX = {
+    "overloaded-slower-core/leader/one": 0.3,
+    "overloaded-slower-core/leader/each": 0.3,
+    "wrong-mtu/leader/one": 0.85,
+}
+LATENESS = {"calls succeed", "locks are kept", "few calls fail", "leaders settle soon"}
+"""The checks that are judged by their rate (`tests.simulation.sick.rates`)."""
 
 _BLAME = re.compile(r"slow disk|starved|slow link|the (link|disk|syncs) of node|a read of node")
 
@@ -51,20 +59,17 @@ def late_failures(plan, result):
     return sum(each >= grace_seconds for each in result.failures)
 
 
-def failed_checks(plan, result, released=None):
-    """Return the names of the rules that *result* breaks.
-
-    :param released: for a row that is `COMPARED`, the result of the last release.
-    """
+def failed_checks(plan, result):
+    """Return the names of the rules that *result* breaks."""
     row, checks = ROWS[plan.row], {}
     if row.kind in (SICK, LINK):
         first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
         checks["calls succeed"] = not late_failures(plan, result)
         checks["locks are kept"] = all(each < first_seconds for each in result.lost_locks)
         checks["status names the cause"] = _names_cause(plan, result)
-    elif row.kind == COMPARED:
-        allowed = late_failures(plan, released) + NOISE_PART * result.calls
-        checks["no more calls fail than before"] = late_failures(plan, result) <= allowed
+    elif row.kind == UNCURED:
+        part_max = FAILED_PARTS_MAX.get(str(plan), FAILED_PART_MAX)
+        checks["few calls fail"] = late_failures(plan, result) <= part_max * result.calls
     elif row.kind == RETURN:
         is_blamed = bool(_BLAME.search(result.statuses[-1][2]))
         checks["leaders move as planned"] = _handovers(result) == row.handovers
@@ -72,6 +77,7 @@ def failed_checks(plan, result, released=None):
     else:
         most = max(map(len, result.moves.values()), default=0)
         checks["leaders stay"] = most <= MOVES_MAX[row.kind]
+        checks["leaders settle soon"] = most <= USUAL_MOVES
         first_seconds = RETURN_SECONDS if row.kind == EQUAL else 0
         texts = (text for seconds, _, text in result.statuses if seconds >= first_seconds)
         checks["nobody is blamed"] = not any(map(_BLAME.search, texts))

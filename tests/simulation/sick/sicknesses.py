@@ -25,7 +25,7 @@ CAPACITY_BYTES = 1 << 32
 FOR_EVER = 1e9
 THROTTLE_SECONDS = 0.1
 
-SICK, LINK, COMPARED, HEALTHY, EQUAL = "sick", "link", "compared", "healthy", "equal"
+SICK, LINK, UNCURED, HEALTHY, EQUAL = "sick", "link", "uncured", "healthy", "equal"
 RETURN = "return"
 """The kinds of rows. ``checks.py`` has the rules of each."""
 
@@ -145,7 +145,7 @@ def slower_core(cell):
     _slow_down_core(cell, cell.sick, cell.between(5, 20))
 
 
-@row(COMPARED, has_cores=True, value_bytes=100, calls_per_second=300, seconds=12)
+@row(UNCURED, has_cores=True, value_bytes=100, calls_per_second=300, seconds=12)
 def overloaded_slower_core(cell):
     yield
     _slow_down_core(cell, cell.sick, cell.between(15, 25))
@@ -333,7 +333,7 @@ def lossy_link(cell):
     cell.network.losses[ip_of(cell.sick)] = cell.between(0.03, 0.2)
 
 
-@row(COMPARED)
+@row(UNCURED)
 def wrong_mtu(cell):
     yield
     cell.network.wrong_mtu.add(ip_of(cell.sick))
@@ -407,14 +407,14 @@ def hung_reads_beside_a_slow_link(cell):
     cell.cluster.disks[cell.sick].record_seconds = FOR_EVER
 
 
-@row(COMPARED)
+@row(UNCURED)
 def cpu_limit_and_slow_syncs(cell):
     yield
     _throttle(cell.host(cell.sick), 0.05)
     cell.cluster.disks[cell.others[0]].slow_seconds = cell.between(0.1, 0.2)
 
 
-@row(COMPARED)
+@row(UNCURED)
 def slow_reads_and_delay(cell):
     _go_cold(cell)
     yield
@@ -422,7 +422,7 @@ def slow_reads_and_delay(cell):
     cell.network.far[ip_of(cell.others[0])] = 0.05
 
 
-@row(COMPARED)
+@row(UNCURED)
 def slow_syncs_and_pauses(cell):
     yield
     cell.cluster.disks[cell.sick].slow_seconds = cell.between(0.5, 2)

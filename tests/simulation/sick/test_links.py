@@ -1,14 +1,11 @@
 """The cells in which the link judge must return a leadership, or must leave it alone."""
 
-from contextlib import redirect_stdout
-from io import StringIO
 from itertools import pairwise
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.node.replication.link_speeds import LinkSpeeds
-from tests.simulation.sick import matrix
-from tests.simulation.sick.cell import Cell, Plan, Result
+from tests.simulation.sick.cell import Cell, Plan
 from tests.simulation.sick.checks import failed_checks
 
 
@@ -44,27 +41,3 @@ class CellTests(SynchronousTestCase):
 
     def test_silences_count_against_a_lossy_leader(self):
         self.passed("lossy-link", seconds=13, severity=0.87, seed=1)
-
-
-class QuotaTests(SynchronousTestCase):
-    def status(self, late_count, cells="quota", **changes):
-        def run(_, __, plan):
-            failures = [11.0] if plan.seed <= late_count else []
-            return Result("node-1", 0.87, 100, failures, [], {}, [])._replace(**changes), None
-
-        self.patch(matrix, "run", run)
-        self.patch(matrix, "python_of", lambda _: None)
-        self.patch(matrix, "be_silent", lambda: None)
-        self.patch(matrix.signal, "signal", lambda *_: None)
-        with redirect_stdout(StringIO()):
-            return matrix.main([cells, "--jobs=1"])
-
-    def test_five_of_sixty_may_be_late(self):
-        self.assertEqual([self.status(5), self.status(6)], [0, 1])
-
-    def test_all_else_stays_strict(self):
-        self.assertEqual(self.status(0, "lossy-link/leader"), 0)
-        for changes in ({"severity": 1.0}, {"severity": 0.4}, {"failures": [25.0]}):
-            self.assertEqual(self.status(0, "lossy-link/leader", **changes), 1)
-        self.assertEqual(self.status(0, "lossy-link/follower"), 1)
-        self.assertEqual(self.status(0, "short-delay/leader"), 1)

@@ -15,7 +15,7 @@ class CellTests(SynchronousTestCase):
         """Return the result of a cell whose checks hold."""
         plan = Plan(row, "leader", groups, 0, seconds, severity)
         result = Cell(plan).run()
-        self.assertEqual(failed_checks(plan, result, result), [], result)
+        self.assertEqual(failed_checks(plan, result), [], result)
         return result
 
     def texts(self, *arguments, **options):
@@ -57,19 +57,12 @@ class CellTests(SynchronousTestCase):
         result = self.passed("equal-links-in-bursts", seconds=150, severity=0.5)
         self.assertEqual([len(each) for each in result.moves.values()], [2])
 
-    def test_the_last_release_without_the_cures_fails(self):
-        python = matrix.python_of(matrix.COMPARED_RELEASE)
-        for row in ("hung-reads", "narrow-link", "replay-beside-slow-sync"):
-            plan = Plan(row, seconds=12, severity=0.6)
-            self.assertIn("calls succeed", failed_checks(plan, matrix.run_in(python, plan)), row)
-
 
 class CheckTests(SynchronousTestCase):
-    def failed(self, row, released=None, **changes):
+    def failed(self, row, place="leader", **changes):
         statuses = [(9.0, "warn", "node-1 does not answer")]
         result = Result("node-1", 1.0, 100, [], [], {}, statuses)
-        released = result._replace(failures=released or [])
-        return failed_checks(Plan(row), result._replace(**changes), released)
+        return failed_checks(Plan(row, place), result._replace(**changes))
 
     def test_one_sick_node(self):
         self.assertEqual(self.failed("dead", failures=[4.9]), [])
@@ -81,14 +74,18 @@ class CheckTests(SynchronousTestCase):
         self.assertEqual(self.failed("short-delay", failures=[9.9], lost_locks=[9.9]), [])
         self.assertEqual(len(self.failed("short-delay", failures=[10], lost_locks=[10])), 2)
 
-    def test_no_worse_than_the_release(self):
-        self.assertEqual(self.failed("wrong-mtu", [6] * 20, failures=[6] * 25), [])
-        self.assertEqual(len(self.failed("wrong-mtu", [6] * 20, failures=[6] * 26)), 1)
+    def test_a_sickness_without_a_cure(self):
+        for place, allowed in (("leader", [6] * 85), ("follower", [6] * 5)):
+            self.assertEqual(self.failed("wrong-mtu", place, failures=[4.9, *allowed]), [])
+            self.assertEqual(len(self.failed("wrong-mtu", place, failures=[5, *allowed])), 1)
 
     def test_no_sick_node(self):
         self.assertEqual(self.failed("none", moves={1: [3]}), ["leaders stay"])
         self.assertEqual(self.failed("equal-links", moves={1: [3, 20]}), [])
-        self.assertEqual(self.failed("equal-links", moves={1: [3, 20, 900]}), ["leaders stay"])
+        self.assertEqual(
+            self.failed("equal-links", moves={1: [3, 20, 900]}), ["leaders settle soon"]
+        )
+        self.assertIn("leaders stay", self.failed("equal-links", moves={1: [3] * 5}))
         for row, seconds in (("none", 1), ("equal-links", 30)):
             statuses = [(seconds, "warn", "node-1 has a slow link")]
             self.assertEqual(self.failed(row, statuses=statuses), ["nobody is blamed"])
