@@ -77,22 +77,19 @@ class LateWriteTests(SynchronousTestCase):
 
 
 class TextTests(SynchronousTestCase):
-    def test_kvcli_and_the_proxies_replace_the_advice_of_older_nodes(self):
-        for fact, old in (
-            ("a majority did not confirm the write in time", "read the key to check its outcome"),
-            ("the write was sent to etcd, and its outcome is unknown", "read the key to check"),
+    def test_kvcli_and_the_proxies_add_the_advice(self):
+        fact = "a majority did not confirm the write in time"
+        error = read_error(b"OUTCOME_UNKNOWN", fact.encode())
+        self.assertEqual(str(error), fact)
+        for shown in (
+            explain(error),
+            str(failures.error_of(Failure(error), lambda text: None)),
+            replies.of_error(error).body.decode(),
         ):
-            error = read_error(b"OUTCOME_UNKNOWN", f"{fact}: {old}".encode())
-            self.assertEqual(str(error), fact)
-            for shown in (
-                explain(error),
-                str(failures.error_of(Failure(error), lambda text: None)),
-                replies.of_error(error).body.decode(),
-            ):
-                self.assertIn(f"{fact}: {OutcomeUnknown().advice}", shown)
+            self.assertIn(f"{fact}: {OutcomeUnknown().advice}", shown)
 
     def test_no_message_advises_a_read(self):
         advising = re.compile(r"read the key to\b|unknown: see ")
         files = Path(kvtwist.__file__).parent.rglob("*.py")
         found = [file.name for file in files if advising.search(file.read_text())]
-        self.assertEqual(found, ["error_codec.py"])  # which removes it
+        self.assertEqual(found, [])

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.core.cluster.cluster_version import FLOOR_VERSION
 from kvtwist.core.cluster.groups import (
     META,
     VOTER,
@@ -21,7 +22,7 @@ from tests.core.controller.planned_cluster import new_member
 def topology(size: int, replicas: int = 3, partitions: int = 16) -> Topology:
     members = tuple(map(new_member, range(1, size + 1)))
     settings = ClusterSettings(partitions=partitions, replicas=replicas, durable=True)
-    return FoundingRecord(members, settings).topology()
+    return replace(FoundingRecord(members, settings).topology(), cluster_version=FLOOR_VERSION)
 
 
 class GroupTests(SynchronousTestCase):

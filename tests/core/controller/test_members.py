@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support
 from kvtwist.core.cluster.groups import LEAVING, NEW, VOTER, group_of
 from kvtwist.core.cluster.topology import JOINING, LOST, ClusterSettings, FoundingRecord, Topology
 from kvtwist.core.controller.members import (
@@ -55,8 +56,9 @@ class JoinTests(MembersTestCase):
     def test_repeated(self) -> None:
         """A node that sends its request twice is in the map once."""
         request = ["node-4", "4" * 32, "10.0.0.4:8001", ""]
-        joined = change(topology(3), "join", request, Seen())
-        again = change(joined, "join", request, Seen())
+        support = Support(CLUSTER_VERSION)
+        joined = change(topology(3), "join", request, Seen(), support)
+        again = change(joined, "join", request, Seen(), support)
         self.assertEqual([member.name for member in again.members].count("node-4"), 1)
 
     def test_replace_unknown(self) -> None:

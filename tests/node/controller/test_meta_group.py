@@ -20,7 +20,7 @@ from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.replication.driving import recovery
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.storage.engine import Batch
-from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.handshake import NODE_LIBRARY, Handshake
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
 from tests.inside import controller_of, partitions_of
@@ -214,6 +214,7 @@ class IdentityTests(MetaCase):
                 identity="f" * 32,
                 address=f"{ip_of(2)}:8001",
                 features=Support(CLUSTER_VERSION).features(),
+                library=NODE_LIBRARY,
             )
             refusal = here.incompatibility(theirs)
             assert refusal is not None
