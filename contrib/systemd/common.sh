@@ -129,10 +129,7 @@ end_examination() {
 
 # Sends the wheel $1 and the units to $host. Other files near the units may be secrets.
 send_release() {
-    local name units=()
-    for name in kvtwist{,@,-proxy@,-backup}.service kvtwist-backup.timer kvworker{,-django}@.service; do
-        [[ ! -f $contrib/systemd/$name ]] || units+=("$name") # an older release has fewer
-    done
+    local units=(kvtwist{,@,-proxy@,-backup}.service kvtwist-backup.timer kvworker{,-django}@.service)
     on_host receive "${1##*/}" < "$1"
     tar -C "$contrib/systemd" -chf - "${units[@]}" | on_host receive_units
 }

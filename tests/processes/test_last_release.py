@@ -129,6 +129,10 @@ class GatewayTests(ReleaseCase):
         for number, (writer, reader) in enumerate([(old, new), (new, old), (old, new)]):
             version = writer.compare_and_set("fig", str(number), version)
             self.assertEqual(reader.get("fig")[:2], (b"%d" % number, version))
+        for release, gateway in zip((of_today, of_last), gateways, strict=True):
+            kvcli = (*release("kvcli"), f"--peers={','.join(gateway.peers)}")
+            self.assertIn("Everything works.", self.output(*kvcli, "status"))
+            self.assertEqual(json.loads(self.output(*kvcli, "--json", "du"))["bytes"], 4)
 
     @skipIf(PostgresqlServer.missing(), PostgresqlServer.missing())
     def test_postgresql(self):

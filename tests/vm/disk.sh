@@ -82,7 +82,8 @@ for host in kv1 kv2 kv3; do
     mkdir -p hosts/$host/{usr/lib,root/.ssh,var/{lib,log,tmp}}
     cp -a bin sbin lib lib64 etc hosts/$host
     cp -a --parents usr/lib/os-release hosts/$host
-    cp -al released/opt hosts/$host
+    cp -al released/opt wheels hosts/$host
+    printf '[global]\nno-index = true\nfind-links = /wheels/3.11\n' > hosts/$host/etc/pip.conf # for new dependencies
     cp -a released/contrib hosts/$host/root
     cp root/.ssh/id_ed25519.pub hosts/$host/root/.ssh/authorized_keys
     ln -s /lib/systemd/system/ssh.service hosts/$host/$wants

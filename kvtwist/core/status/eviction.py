@@ -42,11 +42,11 @@ def eviction_of(partition_map: PartitionMap, answers: _Answers) -> Eviction:
         name: each for name, each in answers.items() if each.get("evictable_bytes_max") is not None
     }
     others = sorted(answers.keys() - evicting.keys())
-    unable = [name for name in others if answers[name].get("has_seen_evictable_keys") is None]
+    gateways = [name for name in others if answers[name].get("has_seen_evictable_keys") is None]
     signs = "evictable_bytes", "evicted_keys", "has_seen_evictable_keys"
     is_seen = any(_total(answers, each) for each in signs)
     return Eviction(
-        None if unable and not is_seen else is_seen,
+        None if gateways and not is_seen else is_seen,
         max((each["evictable_bytes_max"] for each in evicting.values()), default=None),
         _total(evicting, "evictable_bytes"),
         _total(evicting, "evicted_keys"),
