@@ -168,6 +168,10 @@ class OptionsTests(TapTestCase):
         )
         self.assertIn("--data-dir is empty", self.mistake("--data-dir="))
 
+    def test_a_cluster_version_that_no_rollback_needs(self):
+        self.assertEqual(self.parse("--cluster-version-max=5").cluster_version_max, 5)
+        self.assertIn("from 5 on", self.mistake("--cluster-version-max=4"))
+
     def test_zone(self) -> None:
         """A zone has a name like a node's. In memory there are no copies to keep apart."""
         self.assertEqual(self.parse("--zone=machine-1").zone, "machine-1")

@@ -23,6 +23,7 @@ from kvtwist.cli.group import Invocation, cli
 from kvtwist.cli.queues import commands as queue_commands
 from kvtwist.cli.queues import work
 from kvtwist.cli.queues.dashboard import command as queue_dashboard
+from kvtwist.cli.signals import Interruption, end_by
 from kvtwist.cli.usage import report_usage
 
 __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]
@@ -55,7 +56,9 @@ def run_command() -> None:
     except click.ClickException as error:
         report_usage(error)
         sys.exit(EXIT_USAGE)
-    except click.Abort:  # Ctrl-D at a question
+    except click.Abort:  # Ctrl-D at a question, or a signal while a result is printed
+        if Interruption.latest and Interruption.latest.number:
+            end_by(Interruption.latest.number)
         sys.exit(EXIT_NOT_FOUND)
     except OSError as error:  # click prints --help and --version itself
         if error.errno != errno.ENOSPC or error.filename:

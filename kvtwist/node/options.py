@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.cluster_version import FLOOR_VERSION
 from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import (
     PARTITIONS_DEFAULT,
@@ -198,9 +199,8 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         None,
         "Keep the cluster version from rising above this, so that an upgrade can be rolled "
-        "back. A value below 5 counts only while this node is connected, and one below 4 "
-        "disables transactions. See docs/operations/upgrades.md.",
-        whole_number("cluster-version-max", 1),
+        f"back. At least {FLOOR_VERSION}. See docs/operations/upgrades.md.",
+        whole_number("cluster-version-max", FLOOR_VERSION),
     ],
     [
         "dismiss",

@@ -688,6 +688,20 @@ class ExitCodeTests(CommandLineTestCase):
         for kind, code in CODES.items():
             self.assertEqual(exit_code_of(kind("why")), code, kind.__name__)
 
+    def test_a_signal_while_the_result_is_printed(self):
+        script = (
+            "import signal\n"
+            "from kvtwist.cli import program, signals\n"
+            "@program.cli.command()\n"
+            "def late():\n"
+            "    signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
+            "    signals.Interruption(signals.interrupt)\n"
+            "    signal.raise_signal(signal.SIGINT)\n"
+            "program.run_command()"
+        )
+        done = subprocess.run((sys.executable, "-c", script, "late"), capture_output=True)
+        self.assertEqual(done.returncode, -signal.SIGINT, done.stderr)
+
     def test_exceptions_to_come(self) -> None:
         """A new exception has the exit code of its base class."""
 
