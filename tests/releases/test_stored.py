@@ -232,7 +232,7 @@ class Directories(KilledNodes):
 class DirectoriesWithSetting(Directories):
     def assert_map(self):
         super().assert_map()
-        self.assertEqual(self.node.cluster.topology.preferred, "node:node-1")
+        self.assertEqual(self.node.cluster.topology.leaders, "node:node-1")
 
 
 class Majorities:
