@@ -18,6 +18,8 @@ from tests.simulation.sick.sicknesses import LINK, ROWS, SICK
 RECOVERED_SECONDS = 50.0
 """No call of a longer run may fail that begins after this."""
 SEEDS, LATE_MAX = 12, 5
+OFTEN_LATE, OFTEN_LATE_MAX = ("narrow-link-large-values", "leader", "each"), 8
+"""At low severities, sound code is late in a third of this cell's runs."""
 LOSSY = Plan("lossy-link", seconds=13.0, severity=0.87)
 """The leader loses 16 % of its packets."""
 LOSSY_SEEDS, LOSSY_LATE_MAX = 60, 8
@@ -53,7 +55,9 @@ def run(plan):
 
 
 def sample_after(late):
-    return Sample(_next_seeds(late.plan._replace(severity=late.result.severity), SEEDS), LATE_MAX)
+    plan = late.plan._replace(severity=late.result.severity)
+    is_often_late = (plan.row, plan.place, plan.groups) == OFTEN_LATE
+    return Sample(_next_seeds(plan, SEEDS), OFTEN_LATE_MAX if is_often_late else LATE_MAX)
 
 
 def lossy_sample(seed):
