@@ -38,11 +38,16 @@ class RateTests(MatrixCase):
         self.assertEqual((self.status(CELL), len(self.plans)), (0, 1))
 
     def test_a_late_cell_is_judged_by_further_seeds_of_its_severity(self):
-        for cell, late_max in ((CELL, 5), ("/".join(rates.OFTEN_LATE), 8)):
-            for more, status in ((late_max, 0), (late_max + 1, 1)):
-                self.with_seeds(range(1 + more))
-                self.assertEqual(self.status(cell), status)
-                self.assertEqual({each.severity for each in self.plans if each.seed}, {0.7})
+        for more, status in ((rates.LATE_MAX, 0), (rates.LATE_MAX + 1, 1)):
+            self.with_seeds(range(1 + more))
+            self.assertEqual(self.status(CELL), status)
+            self.assertEqual({each.severity for each in self.plans if each.seed}, {0.7})
+
+    def test_only_one_cell_has_the_higher_limit(self):
+        result = Result("node-1", 0.3, 100, [], [], {}, [])
+        runs = (rates.Run(plan, result, []) for plan in matrix.plans(0))
+        higher = [str(each.plan) for each in runs if rates.sample_after(each).late_max > 5]
+        self.assertEqual(higher, ["narrow-link-large-values/leader/each"])
 
     def test_a_lossy_leader_is_always_sampled(self):
         for late, status in ((rates.LOSSY_LATE_MAX, 0), (rates.LOSSY_LATE_MAX + 1, 1)):
