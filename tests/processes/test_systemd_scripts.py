@@ -325,10 +325,9 @@ class InstallTests(ScriptTestCase):
 
     def test_only_units_travel(self):
         self.at_desk("cp -r contrib/systemd .; touch authority.pem systemd/kvtwist.pem")
-        self.at_desk("rm systemd/kvworker-django@.service")  # as in an older release
         self.at_desk(f"systemd/{self.INSTALL} kv1")
         self.on("kv1", "while compgen -G '/run/.kvtwist-*'; do sleep 0.05; done")
-        units = {each.name for each in CONTRIB.glob("systemd/kv*")} - {"kvworker-django@.service"}
+        units = {each.name for each in CONTRIB.glob("systemd/kv*")}
         self.assertEqual(
             {*self.on("kv1", "find /run/contrib -type f -printf '%f '").split()}, units
         )
