@@ -59,12 +59,18 @@ def late_failures(plan, result):
     return sum(each >= grace_seconds for each in result.failures)
 
 
+def failures_max(plan, result):
+    """How many calls may fail after a sickness should have been cured."""
+    may_stay = plan.place == "leader" and result.severity < ROWS[plan.row].noticed
+    return FAILED_PART_MAX * result.calls if may_stay else 0
+
+
 def failed_checks(plan, result):
     """Return the names of the rules that *result* breaks."""
     row, checks = ROWS[plan.row], {}
     if row.kind in (SICK, LINK):
         first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
-        checks["calls succeed"] = not late_failures(plan, result)
+        checks["calls succeed"] = late_failures(plan, result) <= failures_max(plan, result)
         checks["locks are kept"] = all(each < first_seconds for each in result.lost_locks)
         checks["status names the cause"] = _names_cause(plan, result)
     elif row.kind == UNCURED:

@@ -12,11 +12,11 @@ regression.
 from typing import NamedTuple
 
 from tests.simulation.sick.cell import STEADY_SECONDS, Cell, Plan, Result
-from tests.simulation.sick.checks import LATENESS, failed_checks
+from tests.simulation.sick.checks import LATENESS, failed_checks, failures_max
 from tests.simulation.sick.sicknesses import LINK, ROWS, SICK
 
 RECOVERED_SECONDS = 50.0
-"""No call of a longer run may fail that begins after this."""
+"""By then, a longer run must have recovered."""
 SEEDS, LATE_MAX = 12, 5
 OFTEN_LATE, OFTEN_LATE_MAX = ("narrow-link-large-values", "leader", "each"), 8
 """At low severities, sound code is late in a third of this cell's runs."""
@@ -49,7 +49,7 @@ def run(plan):
     found = Run(plan, result, failed_checks(plan, result))
     if found.verdict == "late" and ROWS[plan.row].kind in (SICK, LINK):
         longer = Cell(plan._replace(seconds=STEADY_SECONDS)).run()
-        if any(each >= RECOVERED_SECONDS for each in longer.failures):
+        if sum(each >= RECOVERED_SECONDS for each in longer.failures) > failures_max(plan, longer):
             found.failed.append("the cluster recovers")
     return found
 

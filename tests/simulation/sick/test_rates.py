@@ -27,7 +27,7 @@ class RateTests(MatrixCase):
 
         def run(cell):
             self.plans.append(cell.plan)
-            result = Result("node-1", 0.7, 100, [], [], {}, [])
+            result = Result("node-1", cell.plan.severity or 0.7, 100, [], [], {}, [])
             is_late = cell.plan.seed in seeds
             return result._replace(**{"failures": [11.0]} | changes) if is_late else result
 
@@ -60,6 +60,14 @@ class RateTests(MatrixCase):
             for seed, cell in ((0, CELL), (7, "lossy-sample")):
                 self.with_seeds([seed], **changes)
                 self.assertEqual(self.status(cell), 1, changes)
+
+    def test_a_few_calls_may_fail_only_below_the_loss_that_nodes_notice(self):
+        few, many = [11.0, 50.0], [11.0, *[50.0] * 6]
+        for severity, failures, status in ((0.79, few, 0), (0.79, many, 1), (0.8, few, 1)):
+            self.with_seeds([0], severity=severity, failures=failures)
+            self.assertEqual(self.status("lossy-link/leader/one"), status, (severity, failures))
+        self.with_seeds([0], severity=0.0, failures=few)
+        self.assertEqual(self.status("lossy-link/follower/one"), 1)
 
 
 class RegressionTests(MatrixCase):
