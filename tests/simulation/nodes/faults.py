@@ -23,7 +23,7 @@ from tests.simulation.nodes.history import History
 from tests.simulation.nodes.invariants import Breakdown, Inspector
 from tests.simulation.nodes.lasting import LastingFaults
 from tests.simulation.nodes.lone_host import LoneHost
-from tests.simulation.nodes.operator import Operator
+from tests.simulation.nodes.operator import Operator, calm
 from tests.simulation.nodes.plan import FAULTS, Plan
 from tests.simulation.nodes.rollbacks import Rollbacks
 from tests.simulation.nodes.stock import StockProcess
@@ -761,8 +761,7 @@ class Nemesis:
         self._trace.add("calm", "all")
         for machine in self._machines:
             disk = machine.disk
-            disk.stalled_until = disk.slow_seconds = 0.0
-            disk.quality = replace(disk.quality, late=0.0)
+            calm(disk)
             has_failed = isinstance(disk.trouble, StoreFailed) and machine.is_up
             if not has_failed and machine is not self.still_full:
                 disk.trouble = None

@@ -79,6 +79,10 @@ class Operator:
     def finish(self) -> None:
         """There are no more faults. Nodes that could not join yet are started again with the
         addresses that the members have now. So are those whose log asks for it."""
+        for disks in self._other_disks.values():  # `_exchange` may still put one back
+            for disk in disks:
+                calm(disk)
+                disk.trouble = None
         to_restart = self._inspector.to_restart()
         for machine in self._machines:
             if machine.is_up and (machine.node.cluster.saved is None or machine.name in to_restart):
@@ -360,3 +364,9 @@ class Operator:
         machine.crash("killed")
         self._insert(machine, self._other_disks[machine.name].pop())
         machine.start()
+
+
+def calm(disk: Disk) -> None:
+    """End all that makes *disk* slow."""
+    disk.stalled_until = disk.slow_seconds = 0.0
+    disk.quality = replace(disk.quality, late=0.0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
-from kvtwist.testing.disk import DiskQuality
+from kvtwist.testing.disk import DiskQuality, full
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.plan import Plan
@@ -76,6 +76,16 @@ class AccidentTests(RunCase):
     def test_a_disk_that_stays_slow(self):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s
         self.assertEqual(counts["fault: lasting: slow_disk"], 1)
+
+    def test_a_disk_that_is_taken_out_recovers_too(self):
+        """It can be put back after the last fault."""
+        simulation = Simulation(Plan(0, faults=("far",), clients=1, chaos_seconds=0.5))
+        disk = simulation.machines[0].empty_disk()
+        disk.slow_seconds, disk.trouble = 1.0, full()
+        simulation.nemesis.operator._other_disks["node-1"] = [disk]
+        with uncollected():
+            simulation.run()
+        self.assertEqual((disk.slow_seconds, disk.trouble), (0.0, None))
 
     def test_a_link_that_stays_cut(self):
         """Each of three nodes leads a partition, so transactions need the way around it."""
