@@ -1,7 +1,8 @@
 # One target for each thing a person does here. `make` alone lists them.
 
+# rocksdict has no build for a later Python than that of .python-version.
 # Once kvtwist is installed in .venv, wheels are for that Python.
-PYTHON ?= $(or $(if $(wildcard $(INSTALLED)),$(realpath $(BIN)/python)),python3)
+PYTHON ?= $(or $(if $(wildcard $(INSTALLED)),$(realpath $(BIN)/python)),python$(shell cat .python-version))
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -41,7 +42,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
 
 run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003, and HTTP on 8500; Ctrl-C ends them
-	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "Nodes with a disk need Python 3.11 to 3.14. Run: make clean; make run PYTHON=python3.14. Or, without a disk: $(BIN)/kvcli local --memory" or 0)'
+	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "Nodes with a disk need Python 3.14. Run: make clean; make run. Or, without a disk: $(BIN)/kvcli local --memory" or 0)'
 	@if $(BIN)/python -c 'import socket; socket.create_server(("127.0.0.1", 8500))' 2>/dev/null; \
 	then http=--http; else http=; echo "Port 8500 is taken, so there is no HTTP proxy."; fi; \
 	echo $(BIN)/kvcli local 3 $$http; exec $(BIN)/kvcli local 3 $$http
@@ -72,13 +73,11 @@ test-newest-python: $(FOR_TESTS) ## install and use kvtwist on a Python without 
 	@NEWEST_PYTHON=$$($(NEWEST_PYTHON) -c 'import sys; print(sys.executable)') \
 		$(BIN)/python -m unittest tests.packaging.newest_python.NewestPythonTests
 
-# Django 6 needs Python 3.12, and nodes with a disk need at most 3.14.
-DJANGO_PYTHON ?= python3.13
 DJANGO := $(VENV)/django
 BACKPORT := $(VENV)/django-backport
 CONTRACT := -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin -o kvtwist_autouse=true \
 	tests/django_tasks/contract.py
-test-django: $(DJANGO)/installed $(BACKPORT)/installed ## test the task backend on Django 6, and on 5.2 with the backport; DJANGO_PYTHON
+test-django: $(DJANGO)/installed $(BACKPORT)/installed ## test the task backend on Django 6, and on 5.2 with the backport
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(BACKPORT)/bin/python $(DJANGO)/bin/python $(CONTRACT)
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(DJANGO)/bin/python $(BACKPORT)/bin/python $(CONTRACT)
 	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner \
@@ -86,7 +85,7 @@ test-django: $(DJANGO)/installed $(BACKPORT)/installed ## test the task backend 
 		tests.processes.test_django_unredirected.UnredirectedTests.test_in_parallel
 
 $(DJANGO)/installed: setup.py pyproject.toml
-	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
+	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(DJANGO)
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
 		--no-compile --editable . 'django==6.*' freezegun pytest-django opentelemetry-sdk
 	@touch $@
@@ -137,7 +136,7 @@ bench: $(FOR_TESTS) ## run every benchmark
 wheel: ## build the compiled wheel for PYTHON in dist/; needs a C compiler
 	rm -rf dist/new $(BUILDER)
 	$(PYTHON) -m venv $(BUILDER)
-	$(BUILDER)/bin/pip install --quiet --disable-pip-version-check 'build>=1.2'
+	$(BUILDER)/bin/pip install --quiet --disable-pip-version-check 'build>=1.6'
 	KVTWIST_COMPILE=1 $(BUILDER)/bin/python -m build --quiet --outdir dist/new
 	rm -f dist/kvtwist-* && mv dist/new/* dist/ && rmdir dist/new
 
@@ -146,9 +145,8 @@ portable-wheel: wheel ## the same, but repaired by auditwheel, for other Linux s
 	PATH="$(CURDIR)/$(BUILDER)/bin:$$PATH" auditwheel repair --wheel-dir dist dist/kvtwist-*.whl
 	rm dist/kvtwist-*-linux_*.whl
 
-test-wheel: $(FOR_TESTS) ## build that for WHEEL_PYTHON, install it elsewhere without a compiler, and run the README
-	@WHEEL_PYTHON=$$($(or $(WHEEL_PYTHON),$(PYTHON)) -c 'import sys; print(sys.executable)') \
-		$(BIN)/python -m unittest tests.packaging.portable_wheel
+test-wheel: $(FOR_TESTS) ## build that, install it elsewhere without a compiler, and run the README
+	@$(BIN)/python -m unittest tests.packaging.portable_wheel
 
 compiled: wheel ## install the compiled wheel in .venv-compiled, as on a machine without a compiler
 	rm -rf $(COMPILED)
@@ -191,7 +189,8 @@ clean: ## remove what the other targets made, the virtual environment too
 
 # Editable, so that only a change of the dependencies asks for another install.
 # A working .venv keeps its Python: `venv` with another one would mix the two.
-MAKE_VENV = $(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV)
+MAKE_VENV = $(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV) || \
+	{ echo 'kvtwist needs Python 3.14 with its module venv: install it, or name it with PYTHON=' >&2; exit 1; }
 $(INSTALLED): setup.py pyproject.toml
 	$(MAKE_VENV)
 	$(PIP_INSTALL) --editable .

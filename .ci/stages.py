@@ -46,18 +46,12 @@ STAGES = {
     # Beside two busy stages of high priority, tests could starve until their limits against hangs.
     "slow": Stage("make test-slow", after=("test", "isolated"), is_batch=True),
     # It has no deadlines, but starts nodes, which have limits against hangs.
-    "newest-python": Stage(
-        "env NEWEST_PYTHON=.venv/newest-python/bin/python make test-newest-python",
-        after=("test", "isolated"),
-    ),
-    "django": Stage(
-        "env DJANGO_PYTHON=.venv/django-python/bin/python make test-django",
-        after=("test", "isolated", "newest-python"),
-    ),
+    "newest-python": Stage("make test-newest-python", after=("test", "isolated")),
+    "django": Stage("make test-django", after=("test", "isolated", "newest-python")),
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # It builds in a copy. Its nodes have limits against hangs, so it keeps its priority.
-    "newest-wheel": Stage(
-        "env WHEEL_PYTHON=.venv/wheel-python/bin/python make test-wheel",
+    "portable-wheel": Stage(
+        "make test-wheel",
         after=("test", "isolated", "newest-python", "django", "interop"),
     ),
     # The wheel's build has a copy of the sources in the checkout for a while.

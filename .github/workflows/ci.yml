@@ -20,7 +20,7 @@ jobs:
           fetch-depth: 0 # tests check out earlier releases
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make test check docs
 
   macos-client:
@@ -30,7 +30,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make test T="tests.client.test_forms tests.client.test_django tests.client.test_frozen_time"
 
   # These two only keep their files with the run. Nothing is sent to an index.

@@ -1,5 +1,5 @@
 # In the root of the sources: DOCKER_BUILDKIT=1 docker build -f contrib/docker/Dockerfile -t kvtwist:0.12.0 .
-FROM python:3.13-bookworm AS build
+FROM python:3.14-bookworm AS build
 WORKDIR /src
 COPY setup.py pyproject.toml README.md LICENSE ./
 COPY kvtwist kvtwist
@@ -8,7 +8,7 @@ COPY twisted twisted
 RUN --mount=type=cache,target=/root/.cache/pip \
     KVTWIST_COMPILE=1 pip wheel --wheel-dir /wheels '.[sql,redis]'
 
-FROM python:3.13-slim-bookworm
+FROM python:3.14-slim-bookworm
 RUN --mount=from=build,source=/wheels,target=/wheels \
     pip install --no-cache-dir --no-index --find-links /wheels 'kvtwist[sql,redis]'
 # This writes Twisted's plugin cache, which the user below cannot.

@@ -6,6 +6,7 @@ shopt -s inherit_errexit
 umask 022
 
 : "${run:?}" "${host_py:?}" # the id of this run, and the text of host.py
+python=python3.14 # rocksdict has no build for a later one
 venv=/opt/kvtwist
 config=/etc/kvtwist/node.toml
 run_lock=/run/kvtwist-run.lock
@@ -21,13 +22,8 @@ pip_install() { $venv/bin/pip install --quiet --disable-pip-version-check "$@"; 
 
 # Calls a function of host.py.
 py() {
-    local python
-    for python in $venv/bin/python python3; do
-        "$python" -IS -c 'import tomllib' 2> /dev/null || continue
-        "$python" -IS -c "$host_py" "$0" "$@"
-        return
-    done
-    fail "python3 must be Python 3.11 or later"
+    command -v $python > /dev/null || fail "$python is missing: install it, with its module venv"
+    $python -IS -c "$host_py" "$0" "$@"
 }
 
 refuse_units() {
@@ -163,7 +159,7 @@ receive_units() {
     tar -C "$incoming/units" --no-same-owner -xf -
 }
 
-has_environment() { $venv/bin/pip --version &> /dev/null; }
+has_environment() { [[ -d $venv/lib/$python ]] && $venv/bin/pip --version &> /dev/null; }
 package_works() { $venv/bin/twistd kvnode --help &> /dev/null; }
 require_package() { package_works || fail "twistd kvnode does not run from $venv: repair it with upgrade.sh"; }
 
@@ -193,21 +189,21 @@ refuse_users_of_environment() {
 
 # Fails unless the wheel $1 and its dependencies fit the Python that would run them.
 examine_wheel() {
-    local wanted python=$venv/bin/python
+    local wanted trial=$venv/bin/python
     refuse_users_of_environment
     wanted=$(requirement "$1")
     if ! has_environment; then
-        python3 -m venv "$incoming/trial" >&2 || fail "python3 cannot create a virtual environment"
-        python=$incoming/trial/bin/python
+        $python -m venv "$incoming/trial" >&2 || fail "$python cannot create a virtual environment"
+        trial=$incoming/trial/bin/python
     fi
-    "$python" -m pip install --quiet --disable-pip-version-check --dry-run "$wanted" >&2 ||
-        fail "pip cannot install $1 for $("$python" -V)"
+    "$trial" -m pip install --quiet --disable-pip-version-check --dry-run "$wanted" >&2 ||
+        fail "pip cannot install $1 for $("$trial" -V)"
 }
 
 create_environment() {
     py packages >> $former_packages
     rm -rf ${venv:?}/{bin,include,lib,lib64,pyvenv.cfg}
-    python3 -m venv "$(realpath -m $venv)"
+    $python -m venv "$(realpath -m $venv)"
 }
 
 # Installs the wheel $1, and the units.

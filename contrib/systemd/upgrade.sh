@@ -5,7 +5,7 @@
 # or behind. It skips the hosts that have WHEEL, and first upgrades and starts any stopped nodes.
 # So if a release starts, but does not work, stop that node, and pass the old wheel.
 # A host whose node has no data, is disabled or was decommissioned gets only the package.
-# An environment that a change of Python has broken is rebuilt.
+# An environment that is broken, or has another Python than 3.14, is rebuilt.
 #
 #   --contrib  the contrib/ of the wheel's release; by default the one with this script
 #   --force    go on although a host's certificate shares no CA with KVTWIST_CERT

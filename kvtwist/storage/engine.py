@@ -25,7 +25,7 @@ class Kind(Enum):
     DELETE_RANGE = 3
 
 
-_PUT: Final = Kind.PUT  # Python 3.11 needs 0.1 us to look up a member of an enum
+_PUT: Final = Kind.PUT  # a global is faster to look up than a member of an enum
 
 
 class Batch:

@@ -25,6 +25,6 @@ def check_rocksdict() -> None:
         return
     remedy = "run pip install rocksdict"
     if sys.version_info >= (3, 15):
-        remedy = "install kvtwist with Python 3.11 to 3.14 for this; nodes with --memory work here"
+        remedy = "install kvtwist with Python 3.14 for this; nodes with --memory work here"
     python = "Python {}.{}".format(*sys.version_info)
     raise ConfigurationError(f"a data directory needs rocksdict, which {python} lacks: {remedy}")

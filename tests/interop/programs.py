@@ -15,7 +15,7 @@ from twisted.trial.unittest import FailTest, SkipTest
 from tests.processes.nodes import CHECKOUT, Processes
 
 HANG_SECONDS = 180.0
-FROM_PYPI = ("patroni==4.1.5", "py-consul==1.8.0", "psycopg[binary]")
+FROM_PYPI = ("patroni==4.1.6", "py-consul==1.9.0", "psycopg[binary]")
 FROM_NPM = "consul@2.0.1"
 
 

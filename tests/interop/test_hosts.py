@@ -22,7 +22,7 @@ from tests.interop.programs import HANG_SECONDS, clean, installed, need
 from tests.interop.servers import call, eventually
 from tests.processes.nodes import CHECKOUT, Processes, free_ports
 
-FROM_PYPI = ("gevent==26.9.0", "gunicorn==27.0.1", "uvicorn==0.58.0")
+FROM_PYPI = ("gevent==26.9.0", "gunicorn==27.0.1", "uvicorn==0.59.1", "uwsgi==2.0.31")
 WORKERS = 2
 AT_ONCE = 8
 
@@ -70,12 +70,9 @@ def peers():
 def executable(name):
     if name == "celery":  # it reloads by running its script again
         return (f"{sysconfig.get_path('scripts')}/celery",)
-    if name != "uwsgi":
-        return sys.executable, "-m", name
-    need("uwsgi_python3")
-    if path := shutil.which(f"uwsgi_python3{sys.version_info.minor}"):
-        return (path,)
-    raise SkipTest("Debian's uWSGI is built for another Python")
+    if name == "uwsgi":
+        return (f"{installed(*FROM_PYPI)}/bin/uwsgi",)
+    return sys.executable, "-m", name
 
 
 def listens(port):

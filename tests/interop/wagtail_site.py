@@ -20,13 +20,8 @@ from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, fre
 from tests.processes.postgresql import PostgresqlServer
 
 
-class Stack(NamedTuple):
-    python: Path
-    packages: tuple[str, ...]
-
-
-DJANGO_5 = Stack(Path(sys.executable), ("wagtail==7.4.5", "django==5.2.*"))
-DJANGO_6 = Stack(CHECKOUT / ".venv/django-python/bin/python", ("wagtail==8.1.1", "django==6.1.*"))
+DJANGO_5 = ("wagtail==7.4.5", "django==5.2.*")
+DJANGO_6 = ("wagtail==8.1.1", "django==6.1.*")
 FROM_PYPI = ("django-tasks==0.12.*", "gunicorn==27.0.1", "psycopg[binary]")
 
 SETTINGS = """\
@@ -70,17 +65,15 @@ GIF = bytes.fromhex("47494638396101000100800000000000ffffff2c0000000001000100000
 
 
 @cache
-def scripts(stack: Stack) -> Path:
+def scripts(stack: tuple[str, ...]) -> Path:
     """The ``bin`` of a virtual environment with *stack* and our dependencies. This needs PyPI."""
-    if not stack.python.exists():
-        raise lack(f"{stack.python} is not installed: see CONTRIBUTING.md")
     processes = Processes(nodes=0)
     atexit.register(processes.close)
     directory = processes.directory
     ours = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"]
-    output(directory, f"{stack.python}", "-m", "venv", "--without-pip", ".")
-    pip = (f"{stack.python}", "-m", "pip", f"--python={directory}", "--disable-pip-version-check")
-    output(directory, *pip, "install", "--no-compile", *stack.packages, *FROM_PYPI, *ours)
+    output(directory, sys.executable, "-m", "venv", "--without-pip", ".")
+    pip = (sys.executable, "-m", "pip", f"--python={directory}", "--disable-pip-version-check")
+    output(directory, *pip, "install", "--no-compile", *stack, *FROM_PYPI, *ours)
     return directory / "bin"
 
 
@@ -93,7 +86,7 @@ class Site:
     :ivar programs: gunicorn and the worker, by name.
     """
 
-    def __init__(self, stack: Stack) -> None:
+    def __init__(self, stack: tuple[str, ...]) -> None:
         if reason := PostgresqlServer.missing():
             raise lack(reason)
         self._scripts = scripts(stack)

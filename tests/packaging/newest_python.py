@@ -57,7 +57,7 @@ class NewestPythonTests(SynchronousTestCase):
         node = [scripts / "twistd", "-n", "kvnode", "--id=node-1", f"--addr=:{port}"]
         for command in (node, [*kvcli, "local"], [*kvcli, "restore", top / "backup", "--id=a"]):
             error = self.assertRaises(AssertionError, _run, command, work)
-            self.assertRegex(str(error), r"with \d:\n.*needs rocksdict.*Python 3.11 to 3.14.*\n\Z")
+            self.assertRegex(str(error), r"with \d:\n.*needs rocksdict.*Python 3.14.*\n\Z")
         self.assertEqual([*work.iterdir()], [])
 
         with subprocess.Popen(

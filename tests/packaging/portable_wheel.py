@@ -1,9 +1,10 @@
-"""The portable wheel for the Python that ``WHEEL_PYTHON`` names. It needs the package index.
+"""The portable wheel. It needs the package index.
 
-``make test-wheel`` runs it, and so does CI's stage ``newest-wheel``.
+``make test-wheel`` runs it, and so does CI's stage ``portable-wheel``.
 """
 
 import os
+import sys
 import shutil
 import tempfile
 from pathlib import Path
@@ -19,8 +20,9 @@ BUILD_SECONDS_MAX = 3600
 class PortableWheelTests(SynchronousTestCase):
     def test_it_installs_without_a_compiler_and_runs_the_readme(self):
         top = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="kvtwist-wheel-")))
-        python, copy = os.environ["WHEEL_PYTHON"], copy_sources(top / "copy")
-        shutil.copy(CHECKOUT / "Makefile", copy)
+        python, copy = os.path.realpath(sys.executable), copy_sources(top / "copy")
+        for name in ("Makefile", ".python-version"):
+            shutil.copy(CHECKOUT / name, copy)
         _run(["make", "portable-wheel", f"PYTHON={python}"], copy, BUILD_SECONDS_MAX)
         (wheel,) = copy.glob("dist/*.whl")
         self.assertIn("manylinux", wheel.name)

@@ -453,6 +453,12 @@ class PythonTests(ScriptTestCase):
         self.on("kv1", "rm /run/kvtwist-proxy@*")
         self.refuses(f"upgrade.sh {unfit} kv1", "pip cannot install")
 
+    def test_a_working_environment_of_an_earlier_python_is_rebuilt(self):
+        pip = "printf '#!/bin/sh\\necho pip 23\\n' > /opt/kvtwist/bin/pip"
+        self.on("kv1", f"{OTHER_PYTHON}; {pip}")
+        self.at_desk(f"upgrade.sh {NEW} kv1")
+        self.assertEqual(self.version("kv1"), "2")
+
     def test_the_procedure_of_the_manual(self):
         self.on("kv1", OTHER_PYTHON)
         before = self.pid("kv1")

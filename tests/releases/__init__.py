@@ -13,7 +13,6 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from tests.archives import extract
 
 RELEASES = {
     "0.0": "9e09182",
@@ -56,7 +55,7 @@ def changelog() -> dict[str, str]:
 def export(commit: str, directory: Path, *paths: str) -> None:
     """Write these files of *commit*, or all of them, into *directory*."""
     with tarfile.open(fileobj=io.BytesIO(git("archive", commit, *paths))) as files:
-        extract(files, directory)
+        files.extractall(directory)
 
 
 @cache

@@ -32,7 +32,6 @@ from kvtwist.storage.store import Store
 from kvtwist.testing.disk import SimulatedWorker
 from kvtwist.wire.commands import Increment, Status
 from kvtwist.wire.request_id import pack_request_id, unpack_request_id
-from tests.archives import extract
 from tests.engines.dictionary import DictionaryEngine
 from tests.redis.simulated import Caller, InlineLua
 from tests.releases import LAST
@@ -173,7 +172,7 @@ class Archive:
     def setUp(self):
         super().setUp()
         with tarfile.open(self.stored.folder / f"{self.kind}.tar.xz") as archive:
-            extract(archive, self.folder)
+            archive.extractall(self.folder)
 
     def start_nodes(self, *numbers):
         peers = tuple(

@@ -12,7 +12,7 @@ if ! sha256sum < tests/vm/system.sh | cmp -s - "$vm/system/made-by"; then
 fi
 rm -rf "$root" "$vm"/{sources,released,builder,disk.img}
 cp -a "$vm/system/root" "$root"
-inside() { chroot "$root" /usr/bin/env -i PATH=/usr/bin:/usr/sbin "$@"; }
+inside() { chroot "$root" /usr/bin/env -i PATH=/usr/local/bin:/usr/bin:/usr/sbin "$@"; }
 
 sources=(contrib kvtwist twisted setup.py pyproject.toml README.md LICENSE)
 mkdir "$vm"/{sources,released} "$root/released"
@@ -29,16 +29,14 @@ install tests/vm/guest/{agent,start-hosts,start-kubernetes,sudo} "$root/usr/loca
 pure=$(echo "$vm"/sources/*.whl)
 wheel=${WHEEL:-$pure}
 cp "$wheel" "$root/root"
-download() { "$python" -m pip download -qq --only-binary :all: --python-version "$1" --dest "$root/wheels/$1" "$2"; }
-download 3.11 "$wheel[sql,redis]"
-download 3.13 "$pure[django]"
+"$python" -m pip download -qq --only-binary :all: --dest "$root/wheels" "$wheel[sql,redis,django]"
 inside bash -e <<'END'
-/opt/programs/bin/python -m venv srv/shop/.venv
-srv/shop/.venv/bin/pip install -q --no-index --find-links wheels/3.13 'kvtwist[django]'
-python3 -m venv opt/kvtwist
+python3.14 -m venv srv/shop/.venv
+srv/shop/.venv/bin/pip install -q --no-index --find-links wheels 'kvtwist[django]'
+python3.14 -m venv opt/kvtwist
 mkdir layers
 for wheel in released/*.whl root/*.whl; do
-    opt/kvtwist/bin/pip install -q --no-index --find-links wheels/3.11 "$wheel[sql,redis]"
+    opt/kvtwist/bin/pip install -q --no-index --find-links wheels "$wheel[sql,redis]"
     opt/kvtwist/bin/twistd --help > /dev/null
     tar -cf layers/$(cut -d- -f2 <<< $wheel).tar opt/kvtwist/{bin,lib/*/site-packages/{kvtwist*,twisted/plugins}} \
         $(find opt/kvtwist/lib/*/site-packages -maxdepth 1 -name '*__mypyc*')
@@ -52,13 +50,14 @@ ln "$vm"/builder/bin/{sh,cp}
 install -D -t "$vm/builder/made" "$wheel"
 printf '#!/bin/sh\ncp -r /made /wheels\n' | install /dev/stdin "$vm/builder/bin/pip"
 tar -C "$vm/builder" -cf "$root/layers/builder.tar" .
-# The second has Debian's Python and our dependencies, and little else: Docker hashes each byte.
+# The second has Python and our dependencies, and little else: Docker hashes each byte.
 inside bash -e <<'END'
-programs=$(echo usr/bin/{sh,dash,env,install,sleep,tar,python3,python3.11})
-libraries=$(ldd $programs usr/lib/python3.11/lib-dynload/*.so | awk '$2 == "=>" {print $3}' |
-    sort -u | sed 's|^/lib|usr/lib|; s|\.so.*|.so*|')
+programs=$(echo usr/bin/{sh,dash,env,install,sleep,tar} opt/programs/bin/python3.14)
+libraries=$(ldd $programs opt/programs/lib/python3.14/lib-dynload/*.so | awk '$2 == "=>" && $3 ~ /^\// {print $3}' |
+    xargs realpath -s | sort -u | sed 's|^/lib|/usr/lib|; s|^/||; s|\.so.*|.so*|')
 tar -cf layers/slim.tar --exclude={'site-packages/kvtwist*','twisted/*/test',twisted/test,psycopg_binary.libs,site-packages/setuptools} \
-    bin lib lib64 tmp etc/{passwd,group,nsswitch.conf} usr/lib64 usr/lib/python3.11 opt/kvtwist $programs $libraries \
+    bin lib lib64 tmp etc/{passwd,group,nsswitch.conf} usr/lib64 usr/local/bin/python3.14 opt/programs/lib/python3.14 opt/kvtwist \
+    $programs $libraries \
     usr/lib/x86_64-linux-gnu/{ld-linux*,lib{stdc++,gcc_s,rt,dl,pthread,util}.so*}
 tar -cf layers/shop.tar srv/shop/*.py
 tar -cf layers/pause.tar bin/busybox
@@ -83,14 +82,15 @@ for host in kv1 kv2 kv3; do
     cp -a bin sbin lib lib64 etc hosts/$host
     cp -a --parents usr/lib/os-release hosts/$host
     cp -al released/opt wheels hosts/$host
-    printf '[global]\nno-index = true\nfind-links = /wheels/3.11\n' > hosts/$host/etc/pip.conf # for new dependencies
+    cp -al --parents opt/programs hosts/$host
+    printf '[global]\nno-index = true\nfind-links = /wheels\n' > hosts/$host/etc/pip.conf # for new dependencies
     cp -a released/contrib hosts/$host/root
     cp root/.ssh/id_ed25519.pub hosts/$host/root/.ssh/authorized_keys
     ln -s /lib/systemd/system/ssh.service hosts/$host/$wants
     echo $host > hosts/$host/etc/hostname
     openssl rand -hex 16 > hosts/$host/etc/machine-id
 done
-cp -al --parents srv/shop opt/programs hosts/kv2
+cp -al --parents srv/shop hosts/kv2
 echo desk > etc/hostname
 openssl rand -hex 16 > etc/machine-id
 printf '[Service]\nExecStart=/usr/local/bin/agent\n' > etc/systemd/system/agent.service

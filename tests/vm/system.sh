@@ -6,7 +6,7 @@ mkdir "$1" && cd "$1"
 mmdebstrap --variant=essential --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/'{doc,locale,man}'/*' \
     --include=systemd-sysv,systemd-container,dbus,kmod,iproute2,busybox-static \
-    --include=python3-venv,openssl,curl,redis-tools,docker.io \
+    --include=python3,openssl,curl,redis-tools,docker.io \
     --include=openssh-server,etcd-server,containernetworking-plugins bookworm root
 
 apt-get download "$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends/ {print $2}')"
@@ -33,9 +33,9 @@ install -D root/bin/busybox early/busybox
 (cd early && find . | ./busybox cpio -o -H newc) > initrd
 rm -r ./*.deb kernel early
 
-# Debian 12 has no Kubernetes, no Compose 2, and no Python for Django 6.
+# Debian 12 has no Kubernetes, no Compose 2, and no Python 3.14.
 micromamba create -qy -p "$PWD/root/opt/programs" --always-copy --override-channels -c conda-forge \
-    kubernetes-{server,node,client}=1.34 coredns=1.8 docker-compose=2 python=3.13 pip
-ln -s /opt/programs/bin/{kube{-apiserver,-controller-manager,-scheduler,-proxy,let,ctl},coredns} root/usr/local/bin
+    kubernetes-{server,node,client}=1.34 coredns=1.8 docker-compose=2 python=3.14 pip
+ln -s /opt/programs/bin/{kube{-apiserver,-controller-manager,-scheduler,-proxy,let,ctl},coredns,python3.14} root/usr/local/bin
 mkdir -p root/usr/libexec/docker/cli-plugins
 ln -s /opt/programs/bin/docker-compose root/usr/libexec/docker/cli-plugins

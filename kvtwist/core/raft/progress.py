@@ -32,7 +32,7 @@ class SendMode(Enum):
     SNAPSHOT = "snapshot"
 
 
-# Python 3.11 needs 0.1 us to look up a member of an enum.
+# A global is faster to look up than a member of an enum.
 PROBE: Final = SendMode.PROBE
 REPLICATE: Final = SendMode.REPLICATE
 SNAPSHOT: Final = SendMode.SNAPSHOT

@@ -260,7 +260,7 @@ def _conversion(value_type: object) -> Conversion:
         from kvtwist.recipes.typed.pydantic_json import PydanticConversion
     except ImportError as error:
         raise ImportError(
-            f"a view of a type needs pydantic 2.11 or later ({error}): install kvtwist with the "
+            f"a view of a type needs pydantic 2.12 or later ({error}): install kvtwist with the "
             "extra typed, as in pip install 'PATH/TO/kvtwist[typed]', or pass (encode, decode) in "
             "the place of the type"
         ) from error

@@ -157,8 +157,6 @@ def _adapter(value_type: object) -> pydantic.TypeAdapter[Any]:
 
 @lru_cache(maxsize=256)
 def _new_adapter(value_type: Any) -> pydantic.TypeAdapter[Any]:
-    if sys.version_info < (3, 12):
-        value_type = _with_backported_dicts(value_type, ())
     adapter = pydantic.TypeAdapter[Any](value_type)
     adapter.rebuild()  # an undefined name must fail now, and not look like an invalid value
     return adapter
@@ -189,22 +187,3 @@ def _schemas(node: Any, definitions: dict[str, Any], enters_classes: bool) -> It
     if isinstance(node, dict | list | tuple):
         for each in node.values() if isinstance(node, dict) else node:
             yield from _schemas(each, definitions, enters_classes)
-
-
-def _with_backported_dicts(hint: Any, outer: tuple[object, ...]) -> Any:
-    """Replace each `typing.TypedDict` in *hint*, because pydantic refuses it on Python 3.11."""
-    if is_typeddict(hint) and hint not in outer:
-        fields = {}
-        for name, each in get_type_hints(hint, include_extras=True).items():
-            fields[name] = _with_backported_dicts(each, (*outer, hint))
-            if name in hint.__optional_keys__ and get_origin(each) not in (Required, NotRequired):
-                fields[name] = NotRequired[fields[name]]
-        backported = cast("Any", typing_extensions.TypedDict)(hint.__name__, fields)
-        if hasattr(hint, "__pydantic_config__"):
-            backported.__pydantic_config__ = hint.__pydantic_config__
-        return backported
-    arguments = tuple(_with_backported_dicts(each, outer) for each in get_args(hint))
-    if arguments == get_args(hint):
-        return hint
-    origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)
-    return origin[arguments if len(arguments) > 1 else arguments[0]]

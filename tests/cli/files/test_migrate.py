@@ -28,7 +28,6 @@ from kvtwist.storage.offline import migrate
 from kvtwist.storage.opening import open_storage
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import load_state
-from tests.archives import extract
 from tests.cli.test_main import CommandLineTestCase
 from tests.releases import FIXTURES
 
@@ -45,7 +44,7 @@ def expected(which):
 
 def unpack(place):
     with tarfile.open(STORED / "directories.tar.xz") as archive:
-        extract(archive, place)
+        archive.extractall(place)
     for name in ALL:
         (place / name).chmod(0o700)
 
