@@ -393,7 +393,8 @@ async def compare(
             simulated = max(counts[first][row].calls) / max(counts[size][row].calls)
             gains = (mean_busiest(each[row]) / mean_busiest(large[row]) for each in (alone, small))
             before, after = (
-                mean_busiest(map(CpuTime.minus, each[row], each[IDLE])) for each in (small, large)
+                mean_busiest(map(CpuTime.minus, each[row], each[IDLE], strict=False))
+                for each in (small, large)
             )
             print_row(row, simulated, *gains, "-" if row == IDLE else before / after)
 

@@ -28,7 +28,7 @@ def login(request):
     """Check a password: ``curl -d name=alice -d password=wonderland localhost:8000/login``."""
     try:
         return check(request.POST.get("name", ""), request.POST.get("password", ""))
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         return HttpResponse("please try again\n", status=503)
 
 

@@ -149,7 +149,7 @@ def _look_up_on_thread(reactor: Any, name: str, found: _Found) -> None:
         try:
             rows = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
             hosts = [str(address[0]) for *_, address in rows]
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             pass
         finally:
             with suppress(RuntimeError):  # the event loop was closed meanwhile

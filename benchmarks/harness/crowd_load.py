@@ -146,7 +146,7 @@ class Measurement:
         try:
             await CALLS[self._load.call](client, self._load)
             counts.done += self._is_second_half()
-        except (NotDone, QueueEmpty, LockLost):
+        except NotDone, QueueEmpty, LockLost:
             counts.not_done += 1
         except OutcomeUnknown:
             counts.unknown += 1

@@ -53,7 +53,7 @@ class Reply(NamedTuple):
         return found[1]
 
 
-Task = Generator[bytes, Reply, None]
+Task = Generator[bytes, Reply]
 """One operation. It yields its requests, and is sent their replies."""
 
 

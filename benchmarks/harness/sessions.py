@@ -35,7 +35,7 @@ ABSENT_SECONDS = 3.0
 WINDOW_SECONDS = 0.25
 CATCH_UP_SECONDS_MAX = 600.0
 
-Figures = Generator[tuple[str, float], None, None]
+Figures = Generator[tuple[str, float]]
 
 
 class Store(Protocol):

@@ -86,7 +86,7 @@ async def create(number: Number, customer: Customer, net: Amount) -> str:
     store, is_new = invoices.put_operation(id, invoice), Condition(invoices.key(id), 0)
     try:
         return await prices.put(invoice, store, id=id, when=[is_new], exist_ok=False)
-    except (ConditionsFailed, JobExists):
+    except ConditionsFailed, JobExists:
         raise HTTPException(409, "this invoice exists") from None
 
 

@@ -24,7 +24,7 @@ def start(call: Callable[[], object], context: Context) -> Running:
             await django_jobs.queue_check()
             returned = call()
             return check_result(await returned if isawaitable(returned) else returned)
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             return Failure()
 
     def ended(task: asyncio.Task[object]) -> None:

@@ -148,7 +148,7 @@ def dial(
         if _reaches_same_process(dialled := DirectSocket(connected), known.handshake, seconds):
             connected = None
             return dialled
-    except (OSError, ValueError, KvtwistError):
+    except OSError, ValueError, KvtwistError:
         pass
     finally:
         if connected is not None:

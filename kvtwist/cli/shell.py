@@ -144,7 +144,7 @@ class Shell:
             report_usage(error)
             if isinstance(error, click.UsageError) and error.ctx and error.ctx.command is cli:
                 self._invocation.printer.error(f"commands: {', '.join(sorted(cli.commands))}")
-        except (KeyboardInterrupt, click.Abort):  # the second is Ctrl-C or Ctrl-D at a question
+        except KeyboardInterrupt, click.Abort:  # the second is Ctrl-C or Ctrl-D at a question
             print()
         except EOFError:
             print()

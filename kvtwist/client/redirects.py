@@ -41,7 +41,7 @@ def _from_text(text: str) -> Redirect:
         return Redirect(
             frozenset(parse_addresses(replaced)), parse_addresses(peers), prefix.encode()
         )
-    except (ConfigurationError, ValueError):
+    except ConfigurationError, ValueError:
         raise ConfigurationError(f"only the pytest fixtures may set {VARIABLE}: unset it") from None
 
 

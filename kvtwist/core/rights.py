@@ -172,7 +172,7 @@ def read_principal(uri: str) -> Principal:
     """
     try:
         principal = _parse(uri)
-    except (ValueError, KeyError, ConfigurationError):
+    except ValueError, KeyError, ConfigurationError:
         principal = None
     if principal is None or principal.uri != uri:
         raise ConfigurationError(f"{uri[:80]!r} is not the name of a kvtwist certificate")

@@ -26,7 +26,7 @@ def _is_stuck(stream: TextIO) -> bool:
     """A pipe that nobody reads must not keep the process from ending."""
     try:
         return not select.select((), (stream,), (), WAIT_SECONDS_MAX)[1]
-    except (OSError, ValueError):  # it is no file, or this is Windows
+    except OSError, ValueError:  # it is no file, or this is Windows
         return False
 
 

@@ -106,13 +106,20 @@ def _conditional(arguments: Values, answer: Values) -> object:
 
 
 def _batch(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
-    return tuple(map(_batch_result, arguments["operations"], _outcomes("batch", arguments, answer)))
+    return tuple(
+        map(
+            _batch_result,
+            arguments["operations"],
+            _outcomes("batch", arguments, answer),
+            strict=False,
+        )
+    )
 
 
 def _transaction(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
     """Only the changes in the partition of ``key`` have their versions."""
     outcomes = _outcomes("transaction", arguments, answer)
-    return tuple(map(_batch_result, arguments["operations"], outcomes))
+    return tuple(map(_batch_result, arguments["operations"], outcomes, strict=False))
 
 
 def _outcomes(kind: str, arguments: Values, answer: Values) -> Sequence[Result]:

@@ -122,7 +122,7 @@ class ServerTls:
             load_own(context, self._path, data)
         except KeyMismatch as error:
             raise ConfigurationError(f"cannot use --tls-cert={self._path}: {error}") from None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise ConfigurationError(
                 f"--tls-cert={self._path} must have a certificate and its unencrypted private "
                 "key, both as PEM"
@@ -138,7 +138,7 @@ class ServerTls:
             try:
                 trusted = plain_pem(_read("--tls-client-ca", self._client_ca))
                 context.load_verify_locations(cadata=trusted.decode())
-            except (ssl.SSLError, ValueError):
+            except ssl.SSLError, ValueError:
                 raise ConfigurationError(
                     f"--tls-client-ca={self._client_ca} must have a certificate as PEM"
                 ) from None

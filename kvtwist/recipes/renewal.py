@@ -192,7 +192,7 @@ class Renewal:
             reason = _DELETED
         except VersionMismatch as error:
             reason = _reason(error)
-        except (KvtwistError, TimedOut):
+        except KvtwistError, TimedOut:
             reason = ""
         if late:
             self.why_over = late

@@ -58,7 +58,7 @@ def _locked(part: Path, flags: int) -> Iterator[BinaryIO]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             is_ours = os.path.samestat(os.fstat(descriptor), part.lstat())
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             is_ours = False
         if not is_ours:
             raise is_taken

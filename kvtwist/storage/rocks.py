@@ -572,7 +572,7 @@ def _translated(directory: Path) -> Iterator[None]:
     """
     try:
         yield
-    except (StorageError, rocksdict.DbClosedError):
+    except StorageError, rocksdict.DbClosedError:
         raise
     except Exception as error:
         text = str(error).replace(f"{directory}/", "").replace(f": '{directory}'", "")

@@ -176,7 +176,7 @@ def _peers_in_settings() -> Iterator[Any]:
     for cache in settings.CACHES.values():
         try:
             backend = import_string(cache["BACKEND"])
-        except (ImportError, KeyError):
+        except ImportError, KeyError:
             continue  # Django reports that
         if isinstance(backend, type) and issubclass(backend, KvtwistCache):
             yield cache.get("LOCATION") or cache.get("OPTIONS", {}).get("peers")

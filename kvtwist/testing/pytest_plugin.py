@@ -148,7 +148,7 @@ class _Session:
 def _is_true(config: pytest.Config, name: str) -> bool:
     try:
         return bool(config.getini(name))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise pytest.UsageError(f"{name} is true or false") from None
 
 

@@ -52,7 +52,7 @@ class PostResource(Resource):
         try:
             asked = json.loads(request.content.read())
             arguments = [str(asked[name]) for name in self._fields]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             fields = ", ".join(f'"{name}": ...' for name in self._fields)
             return refusal(http.BAD_REQUEST, f"send {{{fields}}}")
         return await self._answer(*arguments)

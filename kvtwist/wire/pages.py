@@ -158,7 +158,7 @@ def ranges_of(arguments: Values) -> list[KeyRange]:
     starts, ends = arguments["starts"], arguments["ends"]
     if len(starts) != len(ends) or len(starts) > RANGES_MAX or None in starts:
         raise MalformedRequest(f"a request has up to {RANGES_MAX} starts, and an end for each")
-    return [*map(cut_range, starts, ends)]
+    return [*map(cut_range, starts, ends, strict=False)]
 
 
 def cut_range(start: bytes, end: bytes | None) -> KeyRange:

@@ -144,7 +144,7 @@ class Comparison:
 
     def compare(self, line, connections):
         self._lines.append(line[:500])
-        theirs, ours = map(Side.receive, self.sides, (line, line), connections)
+        theirs, ours = map(Side.receive, self.sides, (line, line), connections, strict=False)
         if LISTING_INDEX in theirs:
             theirs[LISTING_INDEX] = "higher"
         if theirs != ours:

@@ -9,7 +9,6 @@ import tomllib
 from contextlib import ExitStack, closing
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
 import httpx2
 
@@ -18,7 +17,6 @@ from tests.interop.programs import HANG_SECONDS, clean, lack, output
 from tests.interop.servers import eventually
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, free_ports
 from tests.processes.postgresql import PostgresqlServer
-
 
 DJANGO_5 = ("wagtail==7.4.5", "django==5.2.*")
 DJANGO_6 = ("wagtail==8.1.1", "django==6.1.*")

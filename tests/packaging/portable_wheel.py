@@ -4,8 +4,8 @@
 """
 
 import os
-import sys
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 

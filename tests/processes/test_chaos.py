@@ -180,7 +180,7 @@ class ChaosTests(ChaosCase):
         for _ in range(100):
             try:
                 state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 return False
             if state in "ZX":
                 return False

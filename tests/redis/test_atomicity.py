@@ -201,7 +201,7 @@ class ContentionTests(ProxyTestCase):
                 node.start()
 
         ways = [lambda c: c("INCR k"), lambda c: c(["EVAL", ADD, 1, "k"]), watched] * 2
-        self.wait_for_all([kill(), *map(count, self.callers(6), ways)])
+        self.wait_for_all([kill(), *map(count, self.callers(6), ways, strict=False)])
         self.assertGreater(counts["done"], 100)
         self.assertIn(int(self.ask("GET k")) - counts["done"], range(counts["unknown"] + 1))
 
@@ -227,7 +227,7 @@ class LowDiskTests(ProxyTestCase):
             return await caller(command)
 
         commands = "INCR k", "GETDEL k", "SET k 2"
-        replies = self.wait_for_all(map(send, (0, 0.0002, 0.0004), callers, commands))
+        replies = self.wait_for_all(map(send, (0, 0.0002, 0.0004), callers, commands, strict=False))
         self.assertEqual([each[:8] for each in replies], ["-NOTDONE", b"1", "-NOTDONE"])
 
 
@@ -251,7 +251,7 @@ class OutageTests(ProxyTestCase):
             return (await caller(command)).split()[0]
 
         with capturedLogs() as events:
-            codes = self.wait_for_all(map(code, callers, commands))
+            codes = self.wait_for_all(map(code, callers, commands, strict=False))
         self.assertIn("kvtwist.redis", [event["log_namespace"] for event in events])
         self.assertEqual(codes, ["-UNKNOWN", *["-NOTDONE"] * 6])
         self.assertLess(self.cluster.reactor.seconds() - began, 4.5)

@@ -37,7 +37,7 @@ class SharedKeyTests(JobsTestCase):
                 shares[number] += 1
 
         callers = [self.connect(ports[n % len(ports)]) for n in range(connections)]
-        self.wait_for_all(map(work, range(connections), callers))
+        self.wait_for_all(map(work, range(connections), callers, strict=False))
         patch.restore()
         self.assertEqual(Counter(counts), Counter(range(first, first + len(counts))))
         return [shares[number] for number in range(connections)], len(sent)
@@ -145,7 +145,7 @@ class OwnFailureTests(JobsTestCase):
             return (await caller("SET k 1")).split()[0], self.now() - began < 4.1
 
         self.patch(Store, "_commit", slowly)
-        replies = self.wait_for_all(map(send, (0, 0.1, 2), callers))
+        replies = self.wait_for_all(map(send, (0, 0.1, 2), callers, strict=False))
         self.assertEqual(replies, [("+OK", True), ("-UNKNOWN", True), ("+OK", True)])
 
 

@@ -13,7 +13,6 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-
 RELEASES = {
     "0.0": "9e09182",
     "0.1.0": "31bb5bb",

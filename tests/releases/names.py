@@ -185,7 +185,7 @@ def resolves(name):
     path, _, keyword = name.removesuffix(")").partition("(")
     try:
         found = resolve_name(path)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return not keyword or keyword in inspect.signature(get_origin(found) or found).parameters
 

@@ -229,7 +229,7 @@ class Teller:
         except LockLost:
             _note_lost_lock(bank, who, invoked, attempt, fence[bank.lock])
             outcome = "lock lost"
-        except (VersionMismatch, NotDone):
+        except VersionMismatch, NotDone:
             if attempt:
                 history.not_done(attempt[0])
             outcome = "not done"

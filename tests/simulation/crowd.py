@@ -351,7 +351,7 @@ def main(arguments):
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
     plans = draw(plan.seed) if is_drawn else [plan]
     with in_parallel(run, plans, len(LAYOUTS)) as results:
-        return max(map(report, plans, results))
+        return max(map(report, plans, results, strict=False))
 
 
 def run(plan):

@@ -37,7 +37,7 @@ def passes(name, directory):
             print(f"{time.strftime('%T')} {name}: {title}", flush=True)
             try:
                 step()
-            except (AssertionError, TimeoutError):
+            except AssertionError, TimeoutError:
                 traceback.print_exc()
                 with suppress(AssertionError, OSError):
                     machine.run(part.logs)

@@ -45,7 +45,7 @@ class Issued:
         for number, line in enumerate(text.splitlines(), start=1):
             try:
                 self._read(line.split())
-            except (ValueError, KvtwistError):
+            except ValueError, KvtwistError:
                 complain(
                     f"line {number} of {path} is not 'SERIAL DATE kvtwist:KIND/NAME': correct it, "
                     "or begin it with #"

@@ -173,7 +173,7 @@ def _kind(key: bytes, value: bytes, left_ms: int | None) -> str | None:
 def _date(unix_ms: int) -> str:
     try:
         return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return "an unknown date"
 
 

@@ -74,7 +74,7 @@ def check_backup(file: Path, known_digest: str | None, printer: Printer) -> int:
 def utc_time(ms: float) -> str:
     try:
         return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(ms // 1000))
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return "an impossible time"
 
 

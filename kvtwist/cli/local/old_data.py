@@ -107,7 +107,7 @@ def delete_old_data() -> None:
                 pass
         except StoreLocked:
             raise
-        except (ConfigurationError, StorageError):
+        except ConfigurationError, StorageError:
             pass  # damaged data can be deleted too
         try:
             if path.exists():

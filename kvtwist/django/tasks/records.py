@@ -99,7 +99,7 @@ def read_call(value: bytes) -> Call:
         call = _read(Call, json.loads(value))
         if [*map(type, (call.task, call.args, call.kwargs))] == [str, list, dict]:
             return call
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     raise ValueError("the job is not a Django task: add tasks with their method enqueue")
 

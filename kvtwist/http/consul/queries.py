@@ -104,7 +104,7 @@ class Queries:
                 state, until = None, end
                 try:
                     state = await self._read_after(query, known)
-                except (Unavailable, Overloaded):
+                except Unavailable, Overloaded:
                     if now() >= end or self._is_stopped:
                         raise
                 if state is None:

@@ -306,7 +306,7 @@ def _checked_link(arguments: Arguments, topology: Topology) -> LinkReport | None
 
 def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:
     found = {}
-    for match in map(Match, numbers[::3], numbers[1::3], numbers[2::3]):
+    for match in map(Match, numbers[::3], numbers[1::3], numbers[2::3], strict=False):
         row = topology.groups.get(match.group)
         if row is not None and row.replica_of(name) is not None and row.has_replica(match.replica):
             found[match.group, match.replica] = match

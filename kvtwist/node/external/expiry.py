@@ -46,7 +46,7 @@ class ExpiredEntries:
             return await deleting
         try:
             return await deleting.addTimeout(PATIENCE_SECONDS, self._reactor)
-        except (KvtwistError, TimeoutError):
+        except KvtwistError, TimeoutError:
             return entries
 
     async def delete(

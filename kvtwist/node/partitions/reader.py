@@ -66,7 +66,7 @@ class PartitionReader:
         self.now_ms = 0
         self._ids = ids
         self._view: EngineView | None = view
-        self._chunks: Generator[bytes, None, None] | None = self._read(view)
+        self._chunks: Generator[bytes] | None = self._read(view)
         self._is_reading = self._is_closing = False
 
     def latest(self) -> Deferred[int]:
@@ -77,7 +77,7 @@ class PartitionReader:
         assert self._view is not None, "it is closed"
         return load_transactions(self._view, self._ids[0], self.header).latest
 
-    def _read(self, view: EngineView) -> Generator[bytes, None, None]:
+    def _read(self, view: EngineView) -> Generator[bytes]:
         for at, id in enumerate(self._ids):
             snapshot = read_snapshot(view, id, for_backup=self._for_backup, now_ms=self.now_ms)
             assert snapshot is not None, "its header was there"

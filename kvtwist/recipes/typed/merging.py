@@ -204,7 +204,11 @@ def _lacks_fields(one: Any, other: Any) -> bool:
         return any(
             name not in one or _lacks_fields(one[name], each) for name, each in other.items()
         )
-    return isinstance(one, list) and isinstance(other, list) and any(map(_lacks_fields, one, other))
+    return (
+        isinstance(one, list)
+        and isinstance(other, list)
+        and any(map(_lacks_fields, one, other, strict=False))
+    )
 
 
 def _fields(element: Any) -> set[str]:

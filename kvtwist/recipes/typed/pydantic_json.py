@@ -3,25 +3,14 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
-from types import UnionType
 from typing import (
     Any,
-    NotRequired,
-    Required,
-    Union,
-    cast,
-    get_args,
-    get_origin,
-    get_type_hints,
-    is_typeddict,
 )
 
 import pydantic
-import typing_extensions
 
 from kvtwist.recipes.typed.comparing import MISSING, Difference, are_equal, changes
 from kvtwist.recipes.typed.conversion import Conversion
@@ -101,7 +90,7 @@ class PydanticConversion(Conversion):
             return self._adapter.dump_python(
                 value, by_alias=False, warnings=False, **self._stored_only
             )
-        except (TypeError, ValueError):  # a set of records would become one of dicts
+        except TypeError, ValueError:  # a set of records would become one of dicts
             return value
 
     def _change_by_aliases(self, value: object, read: object) -> Difference | None:

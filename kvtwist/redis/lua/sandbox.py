@@ -52,7 +52,7 @@ def answer(words: Request, databases: Databases, bytes_max: int) -> Request:
         return _Script(Task.read(words), databases, bytes_max).run().words()
     except TooLarge as error:
         return stopped(str(error))
-    except (LuaMemoryError, MemoryError):
+    except LuaMemoryError, MemoryError:
         return stopped(f"the script has used more memory than --script-bytes-max={bytes_max}")
 
 

@@ -132,7 +132,7 @@ class GroupedEngine:
         try:
             revision = await self._engine.write(_joined([each.item for each in group]))
             is_split = revision is None and not group[0].item.is_expiry
-        except (LeaseEnded, Refused):  # one of them is the reason
+        except LeaseEnded, Refused:  # one of them is the reason
             revision, is_split = None, True
         if is_split:
             await _in_halves(group, self._write)

@@ -209,7 +209,7 @@ def check_view(view: EngineView, watch: Watch = lambda _: None) -> Report:
 def _map_in(view: EngineView) -> Topology | None:
     try:
         return read_map(view)
-    except (ConfigurationError, StorageError):  # `_check_directory` reports it
+    except ConfigurationError, StorageError:  # `_check_directory` reports it
         return None
 
 

@@ -186,7 +186,7 @@ def _read_revoked(path: Path, warn: Warn) -> frozenset[str]:
 def _read_marks(path: Path) -> Mapping[int, Watermark] | None:
     try:
         return read_watermarks(path / "marks")
-    except (OSError, StorageError):  # then this disk never shows that a partition is complete
+    except OSError, StorageError:  # then this disk never shows that a partition is complete
         return None
 
 

@@ -118,7 +118,7 @@ class EncodingTests(SynchronousTestCase):
         to_bytes, of_bytes = codec
         try:
             value = of_bytes(data)
-        except (MalformedBytes, UnknownKind):
+        except MalformedBytes, UnknownKind:
             return
         self.assertEqual(to_bytes(value), data, value)
 

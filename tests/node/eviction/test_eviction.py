@@ -134,7 +134,10 @@ class DiskTests(Scenes, DurableCase):
             self.write(32, 200, lambda key: self.cache.put_many(pages(key))), 1.25 * BOUND
         )
         peak = self.write(
-            32, 200, lambda key: self.cache.transaction(*map(Put, pages(key), [PAGE] * 4)), "t"
+            32,
+            200,
+            lambda key: self.cache.transaction(*map(Put, pages(key), [PAGE] * 4, strict=False)),
+            "t",
         )
         self.assertLess(peak, 1.25 * BOUND)
 

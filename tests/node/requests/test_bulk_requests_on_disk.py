@@ -115,7 +115,7 @@ class ManyTests(SynchronousTestCase):
             answer = self.put_many(0.9, b"new")
         self.assertIsNone(answer["errors"])
         self.assertEqual(self.revisions() - before, len(KEYS))
-        self.assertTrue(all(map(int.__gt__, answer["versions"], versions)))
+        self.assertTrue(all(map(int.__gt__, answer["versions"], versions, strict=False)))
 
     def test_writes_without_a_session(self) -> None:
         """A write that names an unknown session is refused, as it is for a single key."""

@@ -53,7 +53,7 @@ class Counter(BaseModel, serialize_by_alias=True):
 
 @dataclass
 class Unfinished:
-    part: "Missing"  # noqa: F821
+    part: Missing  # noqa: F821
 
 
 def codec(value_type):

@@ -138,7 +138,7 @@ class Scores(BaseModel):
 
 @dataclass
 class Folder:
-    children: list["Folder"]
+    children: list[Folder]
     tags: set[int] = field(default_factory=set)
     parent: Annotated[Any, Field(exclude=True)] = None
 

@@ -28,7 +28,7 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
         return None
     try:
         "a".encode(given)  # refuses codecs such as base64
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise click.BadParameter(f"{given!r} is no encoding: try cp1252") from None
     return codecs.lookup(given).name
 

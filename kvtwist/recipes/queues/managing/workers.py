@@ -78,7 +78,7 @@ def read_report(name: str, value: bytes) -> WorkerInfo | None:
             _number(fields["started_at"]),
             _number(fields["reported_at"]),
         )
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
 
 

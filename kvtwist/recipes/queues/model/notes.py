@@ -73,7 +73,7 @@ def read_note(value: bytes) -> Note:
     """Leaves out what it does not understand: a damaged note must not stop the queue."""
     try:
         fields = json.loads(value).items() if value else ()
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         return Note()
     usual = Note._field_defaults
     return Note(**{k: v for k, v in fields if k in usual and type(v) is type(usual[k])})

@@ -81,7 +81,7 @@ def _checked_zone(text: str, name: str) -> tzinfo:
 
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         known = {each.lower(): each for each in (*available_timezones(), "UTC")}
     if (spelling := known.get(name.lower(), name)) != name:
         raise ValueError(f"the time zone of {text!r} is case-sensitive: write {spelling}")

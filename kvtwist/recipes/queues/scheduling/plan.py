@@ -67,7 +67,7 @@ def read_progress(value: bytes) -> Progress | None:
             skipped_at = datetime.fromisoformat(fields["skipped_at"]).astimezone(UTC)
             return progress._replace(skipped=skipped, skipped_at=skipped_at)
         return progress
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         return None
 
 

@@ -97,7 +97,7 @@ class HttpConnection(Protocol):
             self._is_new = False
             try:
                 self._parse()
-            except (ValueError, IndexError, KeyError):
+            except ValueError, IndexError, KeyError:
                 self.close("its answer is not that of etcd")
 
     def tls_failed(self, error: ssl.SSLError) -> None:

@@ -165,7 +165,7 @@ class Members:
                 return await ask()
             except NoLogin:
                 pass
-            except (EngineUnavailable, OutcomeUnknown):
+            except EngineUnavailable, OutcomeUnknown:
                 # A restored etcd does not refuse a token from its future: it waits for it.
                 self._doubted = max(self._doubted, logins)
                 raise
@@ -280,9 +280,9 @@ class Members:
             factory = Factory.forProtocol(lambda: connection.outer)
             factory.noisy = False
             await endpoint(Dialer(self._reactor), member, CONNECT_SECONDS).connect(factory)
-        except (SlowLookup, DNSLookupError):
+        except SlowLookup, DNSLookupError:
             raise Broken("DNS has no address of it yet") from None
-        except (ConnectError, ConnectingCancelledError):
+        except ConnectError, ConnectingCancelledError:
             raise Broken("it cannot be reached") from None
         await self._in_time(connection.ready, connection, ANSWER_SECONDS)
         return connection

@@ -42,7 +42,7 @@ async def read_page(reactor: Any, epochs: Epochs, windows: Windows, wanted: Entr
         ranges = [each | {"revision": str(raw)} for each in page.ranges()]
         try:
             answers, later, _ = await epochs.read(ranges, GAMBLE_BYTES_MAX if page.gambles else inf)
-        except (EngineUnavailable, Forgotten, LongAnswer):  # the next page begins with few again
+        except EngineUnavailable, Forgotten, LongAnswer:  # the next page begins with few again
             later = None
         if later == timeline:
             continue

@@ -72,7 +72,7 @@ class ReverseWindow:
         top = self._pieces.pop()
         found: list[Body] = []
         if self._counting:
-            self._pieces += map(_counted, self._counting, answers)
+            self._pieces += map(_counted, self._counting, answers, strict=False)
         else:
             found = answers[0]["kvs"]
             self._end = key_of(found[-1])

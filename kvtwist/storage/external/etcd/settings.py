@@ -57,7 +57,7 @@ class EtcdSettings:
                 context.load_default_certs()
             else:
                 context.load_verify_locations(cadata="\n".join(trusted.splitlines()))
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise ConfigurationError(f"{path} has no certificate in PEM format") from None
         if "cert" in self.files:
             cert, key = self.files["cert"], self.files.get("key", self.files["cert"])

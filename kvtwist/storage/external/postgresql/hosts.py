@@ -98,7 +98,7 @@ def _listed(lists: list[str]) -> list[Server]:
         raise EngineUnavailable(
             "PostgreSQL does not work (host, hostaddr and port are lists of different lengths)"
         )
-    return [*map(Server, hosts, addresses, ports)]
+    return [*map(Server, hosts, addresses, ports, strict=False)]
 
 
 def _complete(options: Mapping[str, Any]) -> dict[str, str]:
