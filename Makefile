@@ -75,14 +75,16 @@ test-newest-python: $(FOR_TESTS) ## install and use kvtwist on a Python without 
 
 DJANGO := $(VENV)/django
 BACKPORT := $(VENV)/django-backport
+NO_TASKS := $(VENV)/django-without-tasks
 CONTRACT := -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin -o kvtwist_autouse=true \
 	tests/django_tasks/contract.py
-test-django: $(DJANGO)/installed $(BACKPORT)/installed ## test the task backend on Django 6, and on 5.2 with the backport
+test-django: $(DJANGO)/installed $(BACKPORT)/installed $(NO_TASKS)/installed ## test the task backend on Django 6, and on 5.2 with the backport
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(BACKPORT)/bin/python $(DJANGO)/bin/python $(CONTRACT)
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(DJANGO)/bin/python $(BACKPORT)/bin/python $(CONTRACT)
 	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner \
 		tests.processes.test_django_unredirected.UnredirectedTests.test_each_backend_refuses \
 		tests.processes.test_django_unredirected.UnredirectedTests.test_in_parallel
+	@$(SEEDED) $(NO_TASKS)/bin/python -m unittest -q tests.processes.test_django_app
 
 $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(DJANGO)
@@ -94,6 +96,12 @@ $(BACKPORT)/installed: setup.py pyproject.toml
 	@$(BACKPORT)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(BACKPORT)
 	@$(BACKPORT)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
 		--no-compile --editable . 'django==5.2.*' 'django-tasks==0.12.*' freezegun pytest opentelemetry-sdk
+	@touch $@
+
+$(NO_TASKS)/installed: setup.py pyproject.toml
+	@$(NO_TASKS)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(NO_TASKS)
+	@$(NO_TASKS)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
+		--no-compile --editable . 'django==5.2.*'
 	@touch $@
 
 vm-parts: $(FOR_TESTS) ## say which machines `make test-vm` needs after the changes since the last release

@@ -6,12 +6,12 @@ for messaging.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Sequence
 from time import time_ns
 from typing import Any, Final
 
 from kvtwist import __version__
+from kvtwist.api.operations import check_arguments
 from kvtwist.api.records import CallReport
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
 from kvtwist.recipes.queues.model.failures import type_name
@@ -219,11 +219,9 @@ class Telemetry(JobTracer):
 
 def _check_queue_name(function: Callable[[str, str], str]) -> None:
     try:
-        inspect.signature(function).bind("prefix", "name")
+        check_arguments(function, ["prefix", "name"], follow_wrapped=True)
     except TypeError as error:
         raise TypeError(f"queue_name is a function of a prefix and a name: {error}") from None
-    except ValueError:  # some built-in functions have no signature
-        pass
 
 
 def _text(key: bytes) -> str:

@@ -141,6 +141,10 @@ def check_certificate(path: str, name: str) -> None:
 # -- the package --------------------------------------------------------------------------------
 
 
+def interpreter() -> Iterator[str]:
+    yield os.path.realpath(sys.executable)
+
+
 def site_packages() -> Path:
     return VENV / "lib/python{}.{}/site-packages".format(*sys.version_info)
 

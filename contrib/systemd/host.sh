@@ -187,13 +187,22 @@ refuse_users_of_environment() {
     has_environment || refuse_units 'kvtwist-proxy@*'
 }
 
+# create_venv DIRECTORY
+# The units cannot read home directories, where pyenv and uv put their Pythons.
+create_venv() {
+    local program
+    program=$(py interpreter)
+    [[ ! $program =~ ^/(root|home)/ ]] || fail "the node cannot run $program: install $python outside of home directories"
+    "$program" -m venv "$1" >&2 || fail "$python cannot create a virtual environment"
+}
+
 # Fails unless the wheel $1 and its dependencies fit the Python that would run them.
 examine_wheel() {
     local wanted trial=$venv/bin/python
     refuse_users_of_environment
     wanted=$(requirement "$1")
     if ! has_environment; then
-        $python -m venv "$incoming/trial" >&2 || fail "$python cannot create a virtual environment"
+        create_venv "$incoming/trial"
         trial=$incoming/trial/bin/python
     fi
     "$trial" -m pip install --quiet --disable-pip-version-check --dry-run "$wanted" >&2 ||
@@ -203,7 +212,7 @@ examine_wheel() {
 create_environment() {
     py packages >> $former_packages
     rm -rf ${venv:?}/{bin,include,lib,lib64,pyvenv.cfg}
-    $python -m venv "$(realpath -m $venv)"
+    create_venv "$(realpath -m $venv)"
 }
 
 # Installs the wheel $1, and the units.

@@ -16,10 +16,12 @@ from __future__ import annotations
 
 import re
 import warnings
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
-from inspect import iscoroutinefunction
+from inspect import iscoroutinefunction, signature
 from math import ceil, isnan
 from numbers import Real
 from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
@@ -293,6 +295,21 @@ def checked_function(name: str, function: object) -> None:
         raise TypeError(f"{name} must be callable, not {type(function).__name__}")
     if iscoroutinefunction(function):
         raise TypeError(f"{name} must not be async: nothing would await its coroutine")
+
+
+def check_arguments(
+    function: Callable[..., object],
+    args: Sequence[object],
+    kwargs: Mapping[str, object] | None = None,
+    *,
+    follow_wrapped: bool = False,
+) -> None:
+    """Raise `TypeError` unless *function* takes these. Its annotations may name missing types."""
+    with suppress(ValueError):  # some built-in functions have no signature
+        found = signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+        )
+        found.bind(*args, **kwargs or {})
 
 
 def checked_seconds(name: str, duration: object) -> float:

@@ -6,14 +6,13 @@ import os
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from inspect import signature
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 from uuid import uuid4
 
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.api.operations import checked_function
+from kvtwist.api.operations import check_arguments, checked_function
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import LockLost, OutcomeUnknown
 from kvtwist.kv.kv import KV
@@ -136,11 +135,9 @@ def checked_callback(on_lost: Callable[[], object] | None, log: Log) -> Callable
         return unheard
     checked_function("on_lost", on_lost)
     try:
-        signature(on_lost).bind()
+        check_arguments(on_lost, [], follow_wrapped=True)
     except TypeError as error:  # otherwise it would show only in an outage
         raise TypeError(f"on_lost is called without arguments: {error}") from None
-    except ValueError:  # some built-in functions have no signature
-        pass
 
     def call() -> None:
         try:

@@ -172,7 +172,7 @@ class RunnerTests(ProjectCase):
         )
 
     def test_in_parallel_with_addresses_from_the_settings(self):
-        for method in {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}:
+        for method in multiprocessing.get_all_start_methods():
             self.assert_passes("--parallel=2", IN_SETTINGS=self.real.peers, START=method)
 
     def test_addresses_in_the_code_and_a_call_before_the_runner_exists(self):

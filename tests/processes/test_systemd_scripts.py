@@ -459,6 +459,10 @@ class PythonTests(ScriptTestCase):
         self.at_desk(f"upgrade.sh {NEW} kv1")
         self.assertEqual(self.version("kv1"), "2")
 
+    def test_a_python_that_the_node_cannot_read_is_refused(self):
+        self.on("kv1", f"{OTHER_PYTHON}; mount --bind {sys.base_prefix} /home")
+        self.refuses(f"PATH=/home/bin:$PATH upgrade.sh {NEW} kv1", "outside of home directories")
+
     def test_the_procedure_of_the_manual(self):
         self.on("kv1", OTHER_PYTHON)
         before = self.pid("kv1")

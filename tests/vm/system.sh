@@ -6,7 +6,7 @@ mkdir "$1" && cd "$1"
 mmdebstrap --variant=essential --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/'{doc,locale,man}'/*' \
     --include=systemd-sysv,systemd-container,dbus,kmod,iproute2,busybox-static \
-    --include=python3,openssl,curl,redis-tools,docker.io \
+    --include=openssl,curl,redis-tools,docker.io \
     --include=openssh-server,etcd-server,containernetworking-plugins bookworm root
 
 apt-get download "$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends/ {print $2}')"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import sys
 import traceback
@@ -15,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from kvtwist import aio, blocking
+from kvtwist.api.operations import check_arguments
 from kvtwist.cli.group import Invocation
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.cli.queues.unnamed_cluster import FIRST_ERROR_VARIABLE, UnnamedCluster, summary
@@ -181,8 +181,7 @@ class Application:
 def _checked_handler(queue: str, handle: Any) -> Handler:
     """A handler that cannot be called would turn every job into a dead letter."""
     try:
-        with suppress(ValueError):  # some built-in functions have no signature
-            inspect.signature(handle, follow_wrapped=False).bind(None)
+        check_arguments(handle, [None])
     except TypeError:
         raise TypeError(
             f"the handler of {excerpt(queue)} must be a function that takes one argument, the job"

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Generator, Mapping
 from contextlib import contextmanager
-from inspect import signature
 from math import inf
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
-from kvtwist.api.operations import Duration, checked_seconds
+from kvtwist.api.operations import Duration, check_arguments, checked_seconds
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
@@ -92,7 +91,7 @@ def _scheduled_task(alias: str, name: str, given: object) -> ScheduledTask:
         checked_schedule(entry["schedule"])
         task = find_task_for(path, alias, entry.get("queue_name"))
         context = [None] if task.takes_context else []
-        signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+        check_arguments(task.func, [*context, *args], kwargs)
         value = encoded(Call(path, normalize_json(args), normalize_json(kwargs)))
         return ScheduledTask(task.queue_name, name, entry["schedule"], value, {"overlap": overlap})
 

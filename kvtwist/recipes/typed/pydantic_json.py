@@ -6,9 +6,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import (
-    Any,
-)
+from typing import Any
 
 import pydantic
 
@@ -17,8 +15,7 @@ from kvtwist.recipes.typed.conversion import Conversion
 from kvtwist.recipes.typed.evidence import is_slight, reproducible
 from kvtwist.recipes.typed.losses import lost_by_class, lost_value
 
-_VERSION = [int(each) for each in pydantic.VERSION.split(".")[:2]]
-if _VERSION < [2, 11]:
+if [int(each) for each in pydantic.VERSION.split(".")[:2]] < [2, 12]:
     raise ImportError(f"{pydantic.VERSION} is installed")
 
 _UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[\n]*\[field_name=('\w+'))?")
@@ -35,12 +32,6 @@ class PydanticConversion(Conversion):
         self._adapter = _adapter(value_type)
         self._has_aliases = _has_in_schema(self._adapter, "'(validation|serialization)_alias'")
         self._union_members = _union_members(self._adapter)
-        # `round_trip` leaves out computed fields too, but hides the parts of a ``Json`` field.
-        self._stored_only: dict[str, Any] = (
-            {"exclude_computed_fields": True}
-            if _VERSION >= [2, 12]
-            else {"round_trip": _has_in_schema(self._adapter, "'computed-field'")}
-        )
 
     def read_back(self, value: object, text: bytes, checks_class: bool) -> Any:
         try:
@@ -88,7 +79,7 @@ class PydanticConversion(Conversion):
         """Return the stored fields as dicts and lists, which still have secrets and infinity."""
         try:
             return self._adapter.dump_python(
-                value, by_alias=False, warnings=False, **self._stored_only
+                value, by_alias=False, warnings=False, exclude_computed_fields=True
             )
         except TypeError, ValueError:  # a set of records would become one of dicts
             return value

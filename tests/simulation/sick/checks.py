@@ -59,10 +59,13 @@ def late_failures(plan, result):
     return sum(each >= grace_seconds for each in result.failures)
 
 
-def failures_max(plan, result):
-    """How many calls may fail after a sickness should have been cured."""
-    may_stay = plan.place == "leader" and result.severity < ROWS[plan.row].noticed
-    return FAILED_PART_MAX * result.calls if may_stay else 0
+def has_few_failures(plan, result, since_seconds):
+    """Whether the calls succeed that begin after a sickness should have been cured."""
+    row = ROWS[plan.row]
+    may_stay = plan.place == "leader" and result.severity < row.noticed_from
+    calls = row.calls_per_second * max(0, (plan.seconds or row.seconds) - since_seconds)
+    failures = sum(each >= since_seconds for each in result.failures)
+    return failures <= (FAILED_PART_MAX * calls if may_stay else 0)
 
 
 def failed_checks(plan, result):
@@ -70,7 +73,7 @@ def failed_checks(plan, result):
     row, checks = ROWS[plan.row], {}
     if row.kind in (SICK, LINK):
         first_seconds = GRACE_SECONDS[LINK] if row.kind == LINK else 0
-        checks["calls succeed"] = late_failures(plan, result) <= failures_max(plan, result)
+        checks["calls succeed"] = has_few_failures(plan, result, GRACE_SECONDS[row.kind])
         checks["locks are kept"] = all(each < first_seconds for each in result.lost_locks)
         checks["status names the cause"] = _names_cause(plan, result)
     elif row.kind == UNCURED:

@@ -12,7 +12,7 @@ regression.
 from typing import NamedTuple
 
 from tests.simulation.sick.cell import STEADY_SECONDS, Cell, Plan, Result
-from tests.simulation.sick.checks import LATENESS, failed_checks, failures_max
+from tests.simulation.sick.checks import LATENESS, failed_checks, has_few_failures
 from tests.simulation.sick.sicknesses import LINK, ROWS, SICK
 
 RECOVERED_SECONDS = 50.0
@@ -48,8 +48,8 @@ def run(plan):
     result = Cell(plan).run()
     found = Run(plan, result, failed_checks(plan, result))
     if found.verdict == "late" and ROWS[plan.row].kind in (SICK, LINK):
-        longer = Cell(plan._replace(seconds=STEADY_SECONDS)).run()
-        if sum(each >= RECOVERED_SECONDS for each in longer.failures) > failures_max(plan, longer):
+        longer = plan._replace(seconds=STEADY_SECONDS)
+        if not has_few_failures(longer, Cell(longer).run(), RECOVERED_SECONDS):
             found.failed.append("the cluster recovers")
     return found
 

@@ -33,7 +33,7 @@ RETURN = "return"
 class Row(NamedTuple):
     """:ivar cause: a pattern that status must show. ``NODE`` stands for the sick node.
     :ivar severe: from this severity on, the sickness would fail calls, so `cause` applies.
-    :ivar noticed: below this severity, a sick leader may stay, so a few calls may fail.
+    :ivar noticed_from: below this severity, a sick leader may stay, so a few calls may fail.
     :ivar has_cores: whether the work of the nodes takes time.
     :ivar handovers: for a `RETURN`, how often the leadership leaves the sick node or returns.
     """
@@ -42,7 +42,7 @@ class Row(NamedTuple):
     kind: str
     cause: str = ""
     severe: float = 0.0
-    noticed: float = 0.0
+    noticed_from: float = 0.0
     seconds: float = 15.0
     calls_per_second: float = 30.0
     value_bytes: int = 5000
@@ -329,7 +329,7 @@ def short_delay(cell):
     cell.network.far[ip_of(cell.sick)] = cell.between(0.05, 0.2)
 
 
-@row(LINK, _SLOW_LINK, severe=0.9, noticed=0.8, seconds=30)
+@row(LINK, _SLOW_LINK, severe=0.9, noticed_from=0.8, seconds=30)
 def lossy_link(cell):
     """Below a loss of 14 %, too few pings are slow for the link judge."""
     yield

@@ -62,7 +62,7 @@ class RateTests(MatrixCase):
                 self.assertEqual(self.status(cell), 1, changes)
 
     def test_a_few_calls_may_fail_only_below_the_loss_that_nodes_notice(self):
-        few, many = [11.0, 50.0], [11.0, *[50.0] * 6]
+        few, many = [11.0, 50.0], [50.0] * 31  # of 600
         for severity, failures, status in ((0.79, few, 0), (0.79, many, 1), (0.8, few, 1)):
             self.with_seeds([0], severity=severity, failures=failures)
             self.assertEqual(self.status("lossy-link/leader/one"), status, (severity, failures))

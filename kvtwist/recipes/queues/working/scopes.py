@@ -7,12 +7,12 @@ failed, only because the code that reports errors lacks a ``raise``.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from functools import partial
-from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature, unwrap
+from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
 from typing import Any
 
-from kvtwist.api.operations import checked_function
+from kvtwist.api.operations import check_arguments, checked_function
 
 _Function = Callable[[Any], Any]
 
@@ -40,8 +40,7 @@ def _within(scope: _Function, handle: _Function, is_async: bool) -> _Function:
     inner = getattr(scope, "__wrapped__", None)
     called = inner if isgeneratorfunction(inner) or isasyncgenfunction(inner) else scope
     try:
-        with suppress(ValueError):  # some built-in functions have no signature
-            signature(called, follow_wrapped=False).bind(None)
+        check_arguments(called, [None])
     except TypeError:
         raise TypeError("the job scope must take one argument, the job") from None
     return partial(_await_within if is_async else _call_within, scope, handle)
