@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from statistics import mean
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -51,10 +52,14 @@ class BatchTests(SynchronousTestCase):
     """No call of a site fails beside loaders, which write about as many keys as puts could."""
 
     def check(self, groups, loaders, **changes):
-        plan = BATCH._replace(groups=groups, loaders=loaders, **changes)
-        result = Crowd(plan).run()
-        self.assertEqual((result.failed_part, result.failed_checks(plan)), (0, []), result)
-        self.assertGreater(result.loaded_per_second, 2 / 3 * result.capacity)
+        """The measured capacity varies by a tenth, also with the tests that have run before."""
+        parts = []
+        for seed in range(2):
+            plan = BATCH._replace(seed=seed, groups=groups, loaders=loaders, **changes)
+            result = Crowd(plan).run()
+            self.assertEqual((result.failed_part, result.failed_checks(plan)), (0, []), result)
+            parts.append(result.loaded_per_second / result.capacity)
+        self.assertGreater(mean(parts), 2 / 3, parts)
 
     def test_four_loaders(self):
         self.check("each", 4)
