@@ -21,7 +21,8 @@ if os.environ["FORKS_WITHOUT_GIL"] == "True":
     blocking.calls.worker.loop.call_soon_threadsafe(lambda: (parked.set(), free.wait()))
     parked.wait()
     sys.setswitchinterval(0.005)
-    atexit.register(free.set)
+    master = os.getpid()  # in a worker, waking a thread that has not survived the fork would crash
+    atexit.register(lambda: os.getpid() == master and free.set())
 
 
 class CallsWhenFreed:

@@ -4,6 +4,7 @@ Hosts, certificates, pip and locks are real. To save time, the wheel has only a 
 idles, and the cluster's answers are made up. `tests.processes.test_deployment` has real nodes.
 """
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -127,7 +128,7 @@ class ScriptTestCase(SynchronousTestCase):
     def write_environment(self):
         archive, path = archive_of_environment(), self.directory / "environment.tar"
         if not archive.tell():
-            self.on("kv1", f"{sys.executable} -m venv /opt/kvtwist")
+            self.on("kv1", f"{os.path.realpath(sys.executable)} -m venv /opt/kvtwist")
             self.pip("kv1", OLD)
             self.on("kv1", f"tar -C /opt -cf {path} kvtwist; rm -r /opt/kvtwist")
             archive.write(path.read_bytes())
@@ -460,7 +461,7 @@ class PythonTests(ScriptTestCase):
         self.assertEqual(self.version("kv1"), "2")
 
     def test_a_python_that_the_node_cannot_read_is_refused(self):
-        self.on("kv1", f"{OTHER_PYTHON}; mount --bind {sys.base_prefix} /home")
+        self.on("kv1", f"{OTHER_PYTHON}; mount --bind {os.path.realpath(sys.base_prefix)} /home")
         self.refuses(f"PATH=/home/bin:$PATH upgrade.sh {NEW} kv1", "outside of home directories")
 
     def test_the_procedure_of_the_manual(self):
