@@ -197,8 +197,11 @@ clean: ## remove what the other targets made, the virtual environment too
 
 # Editable, so that only a change of the dependencies asks for another install.
 # A working .venv keeps its Python: `venv` with another one would mix the two.
-MAKE_VENV = $(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV) || \
+define MAKE_VENV
+@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV) || \
 	{ echo 'kvtwist needs Python 3.14 with its module venv: install it, or name it with PYTHON=' >&2; exit 1; }
+@$(BIN)/python -c 'import sys; sys.exit(sys.version_info < (3, 14) and ".venv has a Python before 3.14: run make clean, and try again with Python 3.14" or 0)'
+endef
 $(INSTALLED): setup.py pyproject.toml
 	$(MAKE_VENV)
 	$(PIP_INSTALL) --editable .
@@ -207,13 +210,13 @@ $(INSTALLED): setup.py pyproject.toml
 # Most modules of these are never imported, so their bytecode is left to the first use.
 $(FOR_TESTS): setup.py pyproject.toml
 	@echo 'Installing what the tests need, once: about half a minute'
-	@$(MAKE_VENV)
+	$(MAKE_VENV)
 	@$(PIP_INSTALL) --quiet --no-compile --editable '.[test]'
 	@touch $(INSTALLED) $@
 
 $(FOR_ALL): setup.py pyproject.toml
 	@echo 'Installing what the tests, linters and builds need, once: about half a minute'
-	@$(MAKE_VENV)
+	$(MAKE_VENV)
 	@$(PIP_INSTALL) --quiet --no-compile --editable '.[dev,test]'
 	@touch $(INSTALLED) $(FOR_TESTS) $@
 
