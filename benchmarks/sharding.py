@@ -270,6 +270,8 @@ def calls_of(profile: Profile) -> Counter[str]:
     calls = Counter[str]()
     for entry in profile.getstats():
         code: Any = entry.code
+        if isinstance(code, str):  # the profiler's own method `disable`
+            continue
         if not any(path in code.co_filename for path in UNCOUNTED_PATHS):
             calls[f"{Path(code.co_filename).stem}.{code.co_qualname}"] += entry.callcount
     return calls

@@ -69,6 +69,7 @@ def become_windows() -> None:
     from twisted.internet import selectreactor
 
     selectreactor.install()
+    asyncio.set_event_loop(None)  # or its first call would import a module of Windows
     _become("win32")
     for module, names in _NOT_ON_WINDOWS.items():
         for name in names.split():

@@ -21,7 +21,7 @@ from kvtwist.core.ring import partition_of
 from tests.chaos import evidence
 from tests.chaos.cluster import Cluster
 from tests.chaos.faults import Faults, Happened
-from tests.chaos.load import History, Keys, Worker, read_all
+from tests.chaos.load import VISIT_MARK, History, Keys, Worker, read_all
 from tests.chaos.members import Changes
 from tests.chaos.network import Network
 from tests.chaos.outages import Condition, Span, longest, without_stalls
@@ -178,6 +178,8 @@ class Campaign(ABC):
             f"{time.monotonic() - began:.1f} s"
         )
         report.too_little = too_little(report, plan.schedule, operations, plan.answers_min)
+        if not any(each.is_answered and each.client.endswith(VISIT_MARK) for each in operations):
+            report.too_little.append("no visitor got an answer")
         return report
 
     def keep(self, directory: Path) -> None:

@@ -40,6 +40,8 @@ _MIXES: dict[bytes, tuple[Kind, ...]] = {
 }
 """The operations on a key, by the first part of its name."""
 _VISITS_SHARE = 0.3
+VISIT_MARK = "v"
+"""Ends the name of a visitor in the history."""
 _RECENT_SHARE, _RECENT_SECONDS = 0.3, 0.4
 _MANY_KEYS = 8
 _MANY_SECONDS = 1.0
@@ -170,7 +172,7 @@ class Worker:
         wanted = self._random.choice((ABSENT, *[self._versions.get(key, ABSENT)] * 4))
         is_visit = kind is not Kind.INCREMENT and self._random.random() < _VISITS_SHARE
         client = self._visitor if is_visit else self._client
-        lane += "v" if is_visit else ""
+        lane += VISIT_MARK if is_visit else ""
         try:
             match kind:
                 case Kind.GET if not is_visit and self._random.random() < _RECENT_SHARE:

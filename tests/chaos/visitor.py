@@ -67,4 +67,4 @@ class Visitor:
 
 
 def _introduce() -> Handshake:
-    return Handshake(features=features(DEFAULT_LIMITS.boxes))
+    return Handshake(features=features(DEFAULT_LIMITS.boxes), library="tests")

@@ -86,7 +86,7 @@ class Load:
         link = Link(
             self._reactor,
             self._nodes[node],
-            lambda: Handshake(features=features(DEFAULT_LIMITS.boxes)),
+            lambda: Handshake(features=features(DEFAULT_LIMITS.boxes), library="tests"),
             random.random,
             self._deadlines,
         )

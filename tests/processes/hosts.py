@@ -40,7 +40,8 @@ def _exposing(*paths):
     """Commands that let all users of a host read *paths*, as if they were installed. A private
     directory above one, such as /root, is replaced by an empty one."""
     opens, hides, binds = [], set(), []
-    for handle, path in enumerate(sorted({Path(each).resolve() for each in paths}), 3):
+    names = {name for each in map(Path, paths) for name in (each, each.resolve())}
+    for handle, path in enumerate(sorted(names), 3):
         if closed := [each for each in path.parents if not each.stat().st_mode & 0o001]:
             opens.append(f"exec {handle}<'{path}'")
             hides.add(f"mount -t tmpfs -o mode=755 none '{closed[-1]}'")

@@ -9,7 +9,7 @@ from tests.processes.nodes import SECONDS_MAX, Processes, environment
 
 PRELUDE = """
 import asyncio, copy, copyreg, gc, locale, logging, os, pickle, signal, socket, sys, threading
-import types, warnings
+import types, typing, warnings
 from collections import Counter
 
 def state():

@@ -37,7 +37,8 @@ asyncio.run(main())
 print(threads)
 """
 FORKING = """
-import os
+import os, warnings
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 from twisted.internet import task
 from kvtwist.client import Client
 def main(reactor):
