@@ -166,7 +166,7 @@ compiled: wheel ## install the compiled wheel in .venv-compiled, as on a machine
 test-compiled: ## run tests of what `make compiled` has made
 	rm -rf $(COMPILED)/$(or $(GROUPS),$(error GROUPS is empty)) && mkdir $(COMPILED)/$(GROUPS)
 	cp -r tests examples docs README.md $(COMPILED)/$(GROUPS)/
-	cd $(COMPILED)/$(GROUPS) && $(SEEDED) ../bin/python -m tests.compiled $(GROUPS) --slowest $(SLOWEST)
+	cd $(COMPILED)/$(GROUPS) && $(SEEDED) $(CURDIR)/$(COMPILED)/bin/python -m tests.compiled $(GROUPS) --slowest $(SLOWEST)
 
 fuzz: $(FOR_TESTS) ## feed the Redis proxy and the wire with damaged bytes for twelve minutes
 	$(BIN)/python -m tests.fuzz.resp

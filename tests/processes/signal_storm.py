@@ -146,6 +146,7 @@ def storm_asyncio(storm, name, peers):
         await result(CALLS[name](kv))
 
     for _ in range(SIGNALS // SIGNALS_PER_CLIENT):
+        asyncio._set_running_loop(None)  # a signal may have cut asyncio's own clean-up short
         loop = asyncio.new_event_loop()
         kv = loop.run_until_complete(connect())
         loop.run_until_complete(once())
