@@ -12,7 +12,7 @@ if ! sha256sum < tests/vm/system.sh | cmp -s - "$vm/system/made-by"; then
 fi
 rm -rf "$root" "$vm"/{sources,released,builder,disk.img}
 cp -a "$vm/system/root" "$root"
-inside() { chroot "$root" /usr/bin/env -i PATH=/usr/local/bin:/usr/bin:/usr/sbin "$@"; }
+inside() { chroot "$root" /usr/bin/env -i PATH=/usr/bin:/usr/sbin "$@"; }
 
 sources=(contrib kvtwist twisted setup.py pyproject.toml README.md LICENSE)
 mkdir "$vm"/{sources,released} "$root/released"
@@ -31,9 +31,9 @@ wheel=${WHEEL:-$pure}
 cp "$wheel" "$root/root"
 "$python" -m pip download -qq --only-binary :all: --dest "$root/wheels" "$wheel[sql,redis,django]"
 inside bash -e <<'END'
-python3.14 -m venv srv/shop/.venv
+/opt/programs/bin/python -m venv srv/shop/.venv
 srv/shop/.venv/bin/pip install -q --no-index --find-links wheels 'kvtwist[django]'
-python3.14 -m venv opt/kvtwist
+/opt/programs/bin/python -m venv opt/kvtwist
 mkdir layers
 for wheel in released/*.whl root/*.whl; do
     opt/kvtwist/bin/pip install -q --no-index --find-links wheels "$wheel[sql,redis]"
@@ -52,11 +52,11 @@ printf '#!/bin/sh\ncp -r /made /wheels\n' | install /dev/stdin "$vm/builder/bin/
 tar -C "$vm/builder" -cf "$root/layers/builder.tar" .
 # The second has Python and our dependencies, and little else: Docker hashes each byte.
 inside bash -e <<'END'
-programs=$(echo usr/bin/{sh,dash,env,install,sleep,tar} opt/programs/bin/python3.14)
+programs=$(echo usr/bin/{sh,dash,env,install,sleep,tar} opt/programs/bin/python{,3.14})
 libraries=$(ldd $programs opt/programs/lib/python3.14/lib-dynload/*.so | awk '$2 == "=>" && $3 ~ /^\// {print $3}' |
     xargs realpath -s | sort -u | sed 's|^/lib|/usr/lib|; s|^/||; s|\.so.*|.so*|')
 tar -cf layers/slim.tar --exclude={'site-packages/kvtwist*','twisted/*/test',twisted/test,psycopg_binary.libs,site-packages/setuptools} \
-    bin lib lib64 tmp etc/{passwd,group,nsswitch.conf} usr/lib64 usr/local/bin/python3.14 opt/programs/lib/python3.14 opt/kvtwist \
+    bin lib lib64 tmp etc/{passwd,group,nsswitch.conf} usr/lib64 opt/programs/lib/python3.14 opt/kvtwist \
     $programs $libraries \
     usr/lib/x86_64-linux-gnu/{ld-linux*,lib{stdc++,gcc_s,rt,dl,pthread,util}.so*}
 tar -cf layers/shop.tar srv/shop/*.py
