@@ -98,7 +98,7 @@ def delay_is_a_ttl(patch: Patch) -> None:
     """A job also waits for its empty claim to expire, which an outage postpones."""
 
     def made(before: Any) -> Any:
-        return lambda self, now_seconds: before(self, now_seconds) or before(self, None)
+        return lambda self, now_seconds: before(self, now_seconds) or self.has_delay
 
     patch.replace(Entry, "waits", made)
 
