@@ -14,10 +14,9 @@ from kvtwist import software
 from kvtwist.cli.arguments import global_options_first, numbers_as_arguments
 from kvtwist.cli.exit_codes import EXIT_CODES
 from kvtwist.cli.quantities import DURATION
-from kvtwist.cli.show import Printer
+from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.usage import MissingCommand
 from kvtwist.core.address import DEFAULT_PORT
-from kvtwist.core.text import excerpt
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -50,7 +49,36 @@ def finite(_: click.Context, __: click.Parameter, given: float | None) -> float 
     return given
 
 
-class _Subcommands(click.Group):
+class Command(click.Command):
+    """Refuses extra arguments without repeating them: they may be the rest of a secret."""
+
+    allow_extra_args = True
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if (extra := super().parse_args(ctx, args)) and not ctx.resilient_parsing:
+            ctx.fail(f"Got {counted(len(extra), 'extra argument')}: quote one that has spaces.")
+        return extra
+
+
+class _Group(click.Group):
+    """Refuses an unknown command without repeating it: in ``kvcli shell``, it may be a further
+    line of a secret."""
+
+    command_class = Command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        typed = args[0].lower()
+        if typed not in self.commands and not ctx.resilient_parsing:
+            from difflib import get_close_matches
+
+            nearest = get_close_matches(typed[:_NAME_LETTERS_MAX], self.commands, 1)
+            ctx.fail(f"No such command.{''.join(f' Did you mean {each!r}?' for each in nearest)}")
+        return super().resolve_command(ctx, args)
+
+
+class _Subcommands(_Group):
     """A group that needs a command. Without one, click 8.1 would exit with 0."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -59,7 +87,7 @@ class _Subcommands(click.Group):
         return super().parse_args(ctx, args)
 
 
-class Commands(click.Group):
+class Commands(_Group):
     """The commands. If the user types a command of another program, such as ``set``, the error
     names ours."""
 
@@ -73,8 +101,6 @@ class Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         typed = args[0].lower()
-        if len(typed) > _NAME_LETTERS_MAX:
-            raise click.UsageError(f"No such command {excerpt(args[0])}.", ctx)
         if typed in _NEAREST and typed not in self.commands:
             message = f"No such command {typed!r}; the nearest is 'kvcli {_NEAREST[typed]}'."
             raise click.UsageError(message, ctx)
@@ -122,7 +148,7 @@ UNIX_ONLY = frozenset(
 """These commands need process groups, ``flock``, or the sync of a directory."""
 
 
-class DataCommand(click.Command):
+class DataCommand(Command):
     """A command that reads or writes keys. `kvcli shell` carries it out on its own connection."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

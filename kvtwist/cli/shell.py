@@ -41,7 +41,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
 from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import report_usage, usage_line
-from kvtwist.cli.words import commands_in, comment_hint, shown_words, split_command
+from kvtwist.cli.words import commands_in, comment_hint, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.startup import end_imports
 
@@ -135,7 +135,7 @@ class Shell:
         try:
             self._has_written = False
             line = input(PROMPT)
-            words = self._split_typed(line)
+            words = _split_typed(line)
             if _is_exit(words):
                 raise EOFError
             if words:
@@ -151,15 +151,6 @@ class Shell:
             return False
         return True
 
-    def _split_typed(self, line: str) -> list[str]:
-        try:
-            words, warning = split_command(f"{line}\n", _continuation, joins_apostrophes=True)
-        except ValueError as error:
-            raise click.ClickException(str(error)) from error
-        if warning is not None:
-            self._invocation.printer.error(f"warning: {warning}")
-        return words
-
     def carry_out_file(self, source: Source, at_end: Callable[[], object] = lambda: None) -> int:
         """Carry out the lines of standard input, up to the first error. Returns the exit code.
 
@@ -170,7 +161,7 @@ class Shell:
         printer = self._invocation.printer
         exit_code, number = EXIT_OK, 0
         try:
-            for number, words in commands_in(source, printer.error, joins_apostrophes=True):
+            for number, words in commands_in(source):
                 if _is_exit(words):
                     break
                 status = self._carry_out_line(number, words)
@@ -194,9 +185,7 @@ class Shell:
         try:
             return self._carry_out(words)
         except click.ClickException as error:
-            raise bad_input(
-                number, usage_line(error) + comment_hint(words), shown_words(words)
-            ) from error
+            raise bad_input(number, usage_line(error) + comment_hint(words)) from error
 
     def _note_write(self) -> None:
         self._has_written = True
@@ -329,6 +318,13 @@ def _connect(invocation: Invocation) -> tuple[Client, Wait]:
     return client, wait
 
 
+def _split_typed(line: str) -> list[str]:
+    try:
+        return split_command(f"{line}\n", _continuation)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from error
+
+
 def _continuation() -> str:
     try:
         return f"{input(PROMPT_IN_QUOTES)}\n"
@@ -343,7 +339,7 @@ def _is_exit(words: list[str]) -> bool:
 def completions(before: str, word: str) -> list[str]:
     """The commands, options and file names that begin with *word*, after the text *before*."""
     try:
-        words = split_command(before).words
+        words = split_command(before)
     except ValueError:  # within quotes
         return []
     found = ShellComplete(cli, {}, "kvcli", "").get_completions(words, word)

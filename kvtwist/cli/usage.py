@@ -1,12 +1,20 @@
-"""Explains a wrong command line."""
+"""Explains a wrong command line.
+
+A message names the place and the cause. It repeats no word that may be a value, or a part of one,
+because values can be secrets, and standard error ends up in logs.
+"""
 
 from __future__ import annotations
+
+import re
+from typing import Final
 
 import click
 
 from kvtwist.core.text import printable
 
-_LETTERS_MAX = 400
+_OPTION_NAME: Final = re.compile(r"--?[a-z][a-z-]{0,30}")
+_SUBJECT: Final = re.compile(r"\A.* (?=is not? )", re.DOTALL)
 
 
 class MissingCommand(click.UsageError):
@@ -32,14 +40,29 @@ def usage_line(error: click.ClickException) -> str:
     return f"{_explain(error)} (see {where} --help)"
 
 
+def without_value(message: str, subject: str = "it") -> str:
+    """Replace the value in "VALUE is no ..." or "VALUE is not ...". The types of click, and
+    `kvtwist.cli.quantities`, word all their refusals so."""
+    return _SUBJECT.sub(f"{subject} ", message)
+
+
 def _explain(error: click.UsageError) -> str:
-    message = error.format_message()
-    if len(message) > _LETTERS_MAX:  # click repeats what was written
-        message = f"{message[: _LETTERS_MAX - 100]} ... {message[-100:]}"
-    message = printable(" ".join(message.split()))
-    takes_text = error.ctx is not None and any(
-        isinstance(each, click.Argument) for each in error.ctx.command.params
-    )
-    if isinstance(error, click.NoSuchOption) and takes_text and not error.possibilities:
-        return f"{message} If it is not an option, write -- before it."
-    return message
+    if isinstance(error, click.NoSuchOption):
+        return _no_such_option(error)
+    if isinstance(error, click.BadParameter):
+        cause = without_value(error.message)
+        if cause != error.message:
+            error = click.BadParameter(cause, error.ctx, error.param, error.param_hint)
+    return printable(" ".join(error.format_message().split()))
+
+
+def _no_such_option(error: click.NoSuchOption) -> str:
+    parameters = error.ctx.command.params if error.ctx else []
+    arguments = [each.name for each in parameters if isinstance(each, click.Argument)]
+    if "value" not in arguments and _OPTION_NAME.fullmatch(error.option_name):
+        message = f"No such option {error.option_name!r}."
+    else:
+        message = "A word begins with a dash, but there is no such option."
+    if error.possibilities:
+        return f"{message} Did you mean {' or '.join(map(repr, sorted(error.possibilities)))}?"
+    return f"{message} If it is not an option, write -- before it." if arguments else message

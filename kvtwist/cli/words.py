@@ -1,7 +1,8 @@
 """The grammar of commands in ``kvcli batch`` and ``kvcli shell``: lines in, words out.
 
 Quotes and backslashes work as in `shlex`, and nothing is expanded. A line that begins with
-``#`` is a comment. Unlike `shlex`, this takes linear time.
+``#`` is a comment. Unlike `shlex`, this takes linear time, and refuses a word that would lose
+characters that the writer meant: the quotes of JSON, the backslashes of a path, an apostrophe.
 """
 
 from __future__ import annotations
@@ -9,9 +10,9 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from kvtwist.cli.source import BOM, Source, bad_input, shown_line
+from kvtwist.cli.source import Source, bad_input
 
 _PIECE: Final = re.compile(r"""([ \t\r\n]+)|([^ \t\r\n'"\\]+)|\\(\r\n|.|\Z)|(['"])""", re.DOTALL)
 _QUOTED: Final = {
@@ -19,84 +20,64 @@ _QUOTED: Final = {
     '"': re.compile(r'(?:[^"\\]++|\\.?)*+', re.DOTALL),
 }
 _ESCAPE: Final = re.compile(r'\\(?:(["\\])|\r?\n)')
-_JSON_START: Final = re.compile(r'"?(\{"(?!\Z)|\[[^"\']*"(?!\Z))')
+_BARE_JSON: Final = re.compile(r"""(?:\{|\[[^\s"'\\]*+)["']|"(?:\{\s*+|\[[^"\\]*+)"(?=[^\s'\\])""")
+"""The start of a word such as ``{"a":1}``, ``['a']`` or ``"{"a":1}"``."""
 
 
-class Command(NamedTuple):
-    """The words of a command, and a warning about them."""
-
-    words: list[str]
-    warning: str | None = None
-
-
-def split_command(
-    line: str, next_line: Callable[[], str] = str, joins_apostrophes: bool = False
-) -> Command:
-    """Split the command that begins with *line*. Lines come with their ends.
+def split_command(line: str, next_line: Callable[[], str] = str) -> list[str]:
+    """The words of the command that begins with *line*. Lines come with their ends.
 
     :param next_line: called while a quote is open, or after a backslash at the end of a line.
         Returns ``""`` at the end of the input.
-    :param joins_apostrophes: whether a ``'`` after a letter or digit may stay open at the end of a
-        line, with a warning. ``O'Brien`` in one line and ``O'Neil`` in the next then make one value
-        of two commands.
-    :raises ValueError: when a quote is not closed.
+    :raises ValueError: when a quote is not closed, or a word would lose characters.
     """
-    line = line.removeprefix(BOM)  # of a file that was appended to another
     if line.lstrip()[:1] in ("", "#"):
-        return Command([])
+        return []
     words: list[str] = []
     pieces: list[str] = []
-    warning, at, start = None, 0, 0
+    at = 0
     while True:
+        if not pieces and _BARE_JSON.match(line, at):
+            raise ValueError(
+                f"word {len(words) + 1} would lose its quotes, as in a shell: "
+                "put JSON in single quotes"
+            )
         found = _PIECE.match(line, at)
         space, plain, escaped, quote = found.groups() if found else (" ", None, None, None)
         if space and pieces:
             words.append("".join(pieces))
             pieces.clear()
-            warning = warning or _lost_quotes(line[start:at], words[-1])
         if found is None:
             has_program = [word.lower() for word in words[:1]] == ["kvcli"]
-            return Command(words[has_program:], warning)
+            return words[has_program:]
         at = found.end()
-        if space:
-            start = at
-        elif plain:
+        if plain:
             pieces.append(plain)
         elif quote:
-            warning = _open_apostrophe(line, at, joins_apostrophes) or warning
+            if _is_open_apostrophe(line, at):
+                raise ValueError("no closing quotation mark (write an apostrophe as \\')")
             line, at = _read_quoted(quote, line, at, pieces, next_line)
         elif escaped in ("", "\n", "\r\n"):
-            line, at, start = next_line(), 0, 0
+            line, at = next_line(), 0
             if not line:
                 raise ValueError("the input ends after a backslash")
-        else:
-            pieces.append(escaped or "")
-            warning = warning or _lost_backslash(pieces[-1])
+        elif escaped:
+            if escaped.isalnum():
+                raise ValueError(
+                    f"word {len(words) + 1} would lose a backslash, as in a shell: "
+                    "put it in single quotes"
+                )
+            pieces.append(escaped)
 
 
-def _open_apostrophe(line: str, at: int, is_allowed: bool) -> str | None:
-    """Warn if the quote before *at* is a ``'`` within a word that does not close in *line*."""
-    if (
-        line[at - 1] != "'"
-        or not line[max(at - 2, 0) : at - 1].isalnum()
-        or line.find("'", at) >= 0
-    ):
-        return None
-    if not is_allowed:
-        raise ValueError("no closing quotation mark (write an apostrophe as \\')")
-    return "a ' within a word quotes the next line, too (write an apostrophe as \\')"
+def _is_open_apostrophe(line: str, at: int) -> bool:
+    """Whether the quote before *at* is a ``'`` within a word that does not close in *line*.
 
-
-def _lost_backslash(escaped: str) -> str | None:
-    if not escaped.isalnum():
-        return None
-    return f"the backslash of \\{escaped} is dropped, as in a shell: use single quotes"
-
-
-def _lost_quotes(written: str, word: str) -> str | None:
-    if '"' in word or not _JSON_START.match(written):
-        return None
-    return f"{shown_line(written)} loses its quotes, as in a shell: put JSON in single quotes"
+    ``O'Brien`` in one line and ``O'Neil`` in the next would make one value of two commands.
+    """
+    return (
+        line[at - 1] == "'" and line[max(at - 2, 0) : at - 1].isalnum() and line.find("'", at) < 0
+    )
 
 
 def _read_quoted(
@@ -113,22 +94,15 @@ def _read_quoted(
     raise ValueError(f"no closing quotation mark ({quote})")
 
 
-def shown_words(words: list[str]) -> str:
-    """The start of a command, for a message."""
-    return " ".join(word[:100] for word in words[:20])
-
-
 def comment_hint(words: list[str]) -> str:
     """To append to the error of a command that may end in a comment."""
     return " (a # comment needs a line of its own)" * any(word[:1] == "#" for word in words)
 
 
-def commands_in(
-    source: Source, warn: Callable[[str], object], joins_apostrophes: bool = False
-) -> Iterator[tuple[int, list[str]]]:
+def commands_in(source: Source) -> Iterator[tuple[int, list[str]]]:
     """The words of each command, as `sys.argv` would have them, with the number of its first line.
 
-    :raises ConfigurationError: when a line is too long, or a quote is not closed.
+    :raises ConfigurationError: when a line is too long, or `split_command` refuses it.
     """
     lines = source.lines()
     number = length = 0
@@ -143,13 +117,11 @@ def commands_in(
     for first in lines:
         number, length = source.line - 1, len(first)
         try:
-            words, warning = split_command(first, next_line, joins_apostrophes)
+            words = split_command(first, next_line)
             words = [os.fsdecode(word.encode(errors="surrogateescape")) for word in words]
         except ValueError as error:
-            raise bad_input(number, str(error), first) from error
+            raise bad_input(number, str(error)) from error
         except MemoryError:
             raise source.too_long_for_memory(number) from None
-        if warning is not None:
-            warn(f"warning: line {number}: {warning}")
         if words:
             yield number, words

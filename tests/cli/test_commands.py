@@ -322,7 +322,7 @@ class TimeToLiveTests(CommandTestCase):
 
 
 def parse_batch(text):
-    return batch.parse(Source(io.BytesIO(text.encode())), print)
+    return batch.parse(Source(io.BytesIO(text.encode())))
 
 
 class BatchTests(CommandTestCase):
@@ -384,7 +384,8 @@ class BatchTests(CommandTestCase):
             ("IF k ANY", "if k any"),
         ):
             self.assertEqual(parse_batch(spelled), parse_batch(plain))
-        self.assertEqual(parse_batch("put k --ttl")[0], [Put(b"k", b"--ttl")])
+        for line, value in (("put k -- --ttl", b"--ttl"), ("put k --", b"--"), ("put k -v", b"-v")):
+            self.assertEqual(parse_batch(line)[0], [Put(b"k", value)])
 
     def test_wrong_lines(self) -> None:
         """The error of a wrong line names it, and says what is expected."""
@@ -395,6 +396,10 @@ class BatchTests(CommandTestCase):
             ("incr", "no operation"),
             ("set k v", "no operation"),
             ("put k 'v", "quotation"),
+            ("put k --ttl=5", "an option stands in place of an argument"),
+            ("put k --KEEP-TTL", "an option stands in place of an argument"),
+            ("incr --by=2", "an option stands in place of an argument"),
+            ('put k {"a":1}', "put JSON in single quotes"),
             ("if k", "if KEY VERSION"),
             ("if k x", "no whole number"),
             ("if k -1", "no whole number"),
@@ -405,7 +410,6 @@ class BatchTests(CommandTestCase):
             with self.assertRaises(ConfigurationError) as raised:
                 parse_batch(f"get k\n{line}")
             self.assertIn("line 2", str(raised.exception))
-            self.assertIn(line[:20], str(raised.exception))
             self.assertIn(says, str(raised.exception))
         self.assertRaises(ConfigurationError, parse_batch, "# nothing\n")
 

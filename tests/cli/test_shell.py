@@ -92,25 +92,24 @@ class FileTests(ShellCase):
         self.assertEqual(self.carry_out("get a", "exit", "get a")[1].out, "1\n")
 
     def test_spellings(self) -> None:
-        """Commands in upper case, numbers as in a batch, and a warning about JSON."""
-        code, console = self.carry_out(
-            "INCR n 5", "incr n -2", 'put j {"a":1}', "GET j", "QUIT", "x"
-        )
-        self.assertEqual((code, console.out), (0, "5\n3\n{a:1}\n"))
-        self.assertRegex(console.err, r"\Akvcli: warning: line 3: .* single quotes\n\Z")
+        """Commands in upper case, and numbers as in a batch."""
+        code, console = self.carry_out("INCR n 5", "incr n -2", "GET n", "QUIT", "x")
+        self.assertEqual((code, console.out, console.err), (0, "5\n3\n3\n", ""))
 
     def test_bad_lines(self) -> None:
-        """It stops with one error, which has the line, the cause and what was written. A command
+        """It stops with one error, which has the line and the cause. A command
         cannot read from standard input, because it would get the next commands."""
         readers = ("put a -", "cas a - 0", "batch", "transaction", "import")
         for line, why in (
             ("put a", "Missing argument 'VALUE'. (see kvcli put --help)"),
             ("put a 'b", "no closing quotation"),
-            ("gte a", "No such command 'gte'"),
+            ("gte a", "No such command. Did you mean 'get'?"),
+            ('put a {"a":1}', "put JSON in single quotes"),
+            ("put a O'Brien\nput b O'Neil", "write an apostrophe as"),
             *((command, "standard input has the commands") for command in readers),
         ):
             error = str(self.assertRaises(ConfigurationError, self.carry_out, "", line, "put a 1"))
-            self.assertRegex(error, rf"\Aline 2: .*: .{line}.\Z")
+            self.assertRegex(error, r"\Aline 2: .*\Z")
             self.assertIn(why, error)
         self.assertEqual(self.carry_out("get a")[0], 1)
 
@@ -174,6 +173,10 @@ class ConversationTests(ShellCase):
         self.patch(sys, "exit", mock.Mock(side_effect=Terminated))
         self.assertRaises(OutcomeUnknown, self.type, "put a 1")
         self.assertRaises(Terminated, self.type, "get a")
+
+    def test_json_without_quotes(self) -> None:
+        console = self.type('put k {"a":1}', "get k")
+        self.assertRegex(console.err, r"\Akvcli: word 3 .* single quotes\nkvcli: k: not found\n\Z")
 
     def test_quotes_over_lines(self) -> None:
         self.assertIn("\na\n\nb\n", self.type("put k 'a", "", "b'", "get k").out)

@@ -6,7 +6,6 @@ In: lines such as ``put {cart:7}:total 15``. Out: an operation of `kvtwist.clien
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +17,8 @@ from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.cli.source import Source, bad_input, line_limit_option
-from kvtwist.cli.words import commands_in, comment_hint, shown_words
-from kvtwist.core.text import excerpt
+from kvtwist.cli.usage import without_value
+from kvtwist.cli.words import commands_in, comment_hint
 from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -98,35 +97,28 @@ def _read(
         if stream.isatty():  # after a bad line, a shell would run the others one by one
             invocation.printer.error(f"type the {kind}, and end it with Ctrl-D")
             stream = BytesIO(stream.read())
-        return parse(Source(stream, line_bytes_max), invocation.printer.error, kind)
+        return parse(Source(stream, line_bytes_max), kind)
     except OSError as error:
         raise click.ClickException(f"cannot read the input: {error.strerror}") from error
     except ConfigurationError as error:
         raise click.UsageError(str(error)) from error
 
 
-def parse(
-    source: Source, warn: Callable[[str], object], kind: str = "batch"
-) -> tuple[list[KeyOperation], list[Condition]]:
+def parse(source: Source, kind: str = "batch") -> tuple[list[KeyOperation], list[Condition]]:
     """The operations and conditions in *source*.
 
     :raises ConfigurationError: when a line is neither. The message names the line.
     """
     operations: list[KeyOperation] = []
     conditions: list[Condition] = []
-    for number, (name, *words) in commands_in(source, warn):
+    for number, (name, *words) in commands_in(source):
         try:
             if name.lower() == "if":
                 conditions.append(_condition(words))
             else:
                 operations.append(_operation(name.lower(), words))
         except ValueError as error:
-            written = shown_words([name, *words])
-            raise bad_input(
-                f"{number} of the {kind}", f"{error}{comment_hint(words)}", written
-            ) from error
-        if (option := _option_as_argument(name.lower(), words)) is not None:
-            warn(f"warning: line {number}: {excerpt(option, 40)} is taken as text, not an option")
+            raise bad_input(f"{number} of the {kind}", f"{error}{comment_hint(words)}") from error
         if len(operations) + len(conditions) > _COMMANDS_MAX:
             break  # the client refuses it, and names the limit
     if not operations and not conditions:
@@ -140,7 +132,8 @@ def _condition(words: list[str]) -> Condition:
     if len(words) != 2:
         raise ValueError("a condition is: if KEY VERSION")
     key, version = words
-    return Condition(os.fsencode(key), None if version.lower() == "any" else _number(version, 0))
+    wanted = None if version.lower() == "any" else _number("VERSION", version, 0)
+    return Condition(os.fsencode(key), wanted)
 
 
 def _operation(name: str, words: list[str]) -> KeyOperation:
@@ -149,28 +142,27 @@ def _operation(name: str, words: list[str]) -> KeyOperation:
     if name not in _FORMS:
         raise ValueError(f"no operation (there are {', '.join(_FORMS)} and if)")
     form, count, options = _FORMS[name]
-    # With just enough words, each is an argument, whatever it begins with.
-    arguments, given = (words, {}) if len(words) == count else _take_options(words, options)
-    seconds = ttl_seconds(given.get("--ttl", "never"))
+    arguments, given = _take_options(words, options)
+    if given and len(arguments) < count:
+        raise ValueError(
+            f"an option stands in place of an argument: write {name} {form}, "
+            "with -- before a word that is no option"
+        )
+    if len(words) == count:
+        arguments = words  # also a lone --
+    seconds = _ttl(given.get("--ttl", "never"))
     match name, arguments:
         case "put", [key, value] if len(given) < 2:
             return Put(os.fsencode(key), os.fsencode(value), seconds, "--keep-ttl" in given)
         case "incr", [key]:
-            return Increment(os.fsencode(key), _number(given.get("--by", "1"), -(1 << 63)), seconds)
+            return Increment(os.fsencode(key), _number("N", given.get("--by", "1")), seconds)
         case "incr", [key, by] if "--by" not in given:
-            return Increment(os.fsencode(key), _number(by, -(1 << 63)), seconds)
+            return Increment(os.fsencode(key), _number("N", by), seconds)
         case "touch", [key, ttl]:
-            return Touch(os.fsencode(key), ttl_seconds(ttl))
+            return Touch(os.fsencode(key), _ttl(ttl))
         case (("get" | "delete"), [key]):
             return (Get if name == "get" else Delete)(os.fsencode(key))
     raise ValueError(f"no operation (write {name} {form})")
-
-
-def _option_as_argument(name: str, words: list[str]) -> str | None:
-    """The word that looks like an option of the operation, but is needed as an argument."""
-    _, count, options = _FORMS.get(name, ("", 0, ()))
-    alike = (word for word in words if word[:100].partition("=")[0].lower() in options)
-    return next(alike, None) if len(words) == count else None
 
 
 def _take_options(words: list[str], options: tuple[str, ...]) -> tuple[list[str], dict[str, str]]:
@@ -191,7 +183,14 @@ def _take_options(words: list[str], options: tuple[str, ...]) -> tuple[list[str]
     return arguments, given
 
 
-def _number(text: str, least: int) -> int:
+def _ttl(text: str) -> float | None:
+    try:
+        return ttl_seconds(text)
+    except ValueError as error:
+        raise ValueError(without_value(str(error), "TIME")) from None
+
+
+def _number(name: str, text: str, least: int = -(1 << 63)) -> int:
     """Count the digits first, because Python needs very long to read very many (T4)."""
     if (
         len(text) <= 20
@@ -201,7 +200,7 @@ def _number(text: str, least: int) -> int:
         number = int(text)
         if least <= number < 1 << 63:
             return number
-    raise ValueError(f"{excerpt(text, 40)} is no whole number from {least} to 2^63 - 1")
+    raise ValueError(f"{name} is no whole number from {least} to 2^63 - 1")
 
 
 async def carry_out(

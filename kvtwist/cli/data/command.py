@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import click
 
-from kvtwist.cli.group import DataCommand, Invocation, cli
+from kvtwist.cli.group import Command, DataCommand, Invocation, cli
 
 if TYPE_CHECKING:
     from kvtwist.client import Item, Record
@@ -55,7 +55,7 @@ def data_command(
                 advice=advice,
             )
 
-        kind = DataCommand if in_shell else click.Command
+        kind = DataCommand if in_shell else Command
         group.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
         return command
 

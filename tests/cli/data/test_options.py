@@ -52,11 +52,11 @@ class OptionTests(ShellCase):
     def test_times_to_live_in_a_batch(self):
         lines = source_of("put --keep-ttl a 1", "incr a --ttl 1m --by=2", "incr a -2 --ttl=5")
         self.assertEqual(
-            batch.parse(lines, self.fail)[0],
+            batch.parse(lines)[0],
             [Put(b"a", b"1", keep_ttl=True), Increment(b"a", 2, 60), Increment(b"a", -2, 5)],
         )
         for line in ("put a 1 --keep-ttl --ttl 1", "put a 1 --keep-ttl=no", "incr a --keep-ttl"):
-            self.assertRaises(ConfigurationError, batch.parse, source_of(line), self.fail)
+            self.assertRaises(ConfigurationError, batch.parse, source_of(line))
 
     def test_ranges(self):
         self.result_of(
