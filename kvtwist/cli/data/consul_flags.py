@@ -36,7 +36,7 @@ def _layout(key: bytes, meta_prefix: bytes, is_tagged: bool) -> Layout | None:
 
 
 class Sidecar(NamedTuple):
-    """A sidecar in a backup. It counts unless its key has a higher version."""
+    """A sidecar as it is stored. It counts unless its key has a higher version."""
 
     key: bytes
     version: int

@@ -215,8 +215,7 @@ def export_command(
     TMPDIR. The exit code is 1 if it is damaged. Keys come by partition, not sorted, and expire when
     they would have. Standard error says what is left out: keys whose TTL is shorter than the
     backup's age by this machine's clock, those of queues and semaphores, and locks that have the
-    default value. With --helper-keys, jobs that were finished after the backup run again. Only
-    --from exports Consul's flags.
+    default value. With --helper-keys, jobs that were finished after the backup run again.
     """
     if snapshot and file is not None:
         raise click.UsageError("--snapshot and --from exclude each other.")
@@ -225,11 +224,9 @@ def export_command(
     if file is None:
         if digest is not None or helper_keys or expired:
             raise click.UsageError("--digest, --helper-keys and --expired need --from.")
-        if meta_prefix is not None:
-            raise click.UsageError("--meta-prefix needs --from.")
-        invocation.run(
-            lambda client, printer: export(client, printer, prefix, snapshot, no_helper_keys)
-        )
+        from kvtwist.cli.data.live_export import export
+
+        invocation.run(lambda *given: export(*given, prefix, snapshot, no_helper_keys, meta_prefix))
     elif not file:
         raise click.UsageError("--from is empty: name a backup, or - for standard input.")
     else:
@@ -237,16 +234,6 @@ def export_command(
 
         backup = BackupExport(Path(file), prefix, digest, helper_keys, expired, meta_prefix)
         invocation.run_offline(backup.run)
-
-
-async def export(
-    client: Client, _: Printer, prefix: bytes, snapshot: bool, no_helper_keys: bool
-) -> int:
-    """``kvcli export`` from a cluster."""
-    printer = Printer(as_json=True)
-    return await scan(
-        client, printer, prefix, False, None, no_helper_keys=no_helper_keys, snapshot=snapshot
-    )
 
 
 @data_command()

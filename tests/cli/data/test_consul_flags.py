@@ -1,11 +1,12 @@
-"""Consul's flags survive ``kvcli import`` and ``export --from``, as the HTTP proxy sees them."""
+"""Consul's flags survive ``kvcli import`` and ``export``, as the HTTP proxy sees them."""
 
 import json
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 
+from kvtwist.cli.data import live_export
 from kvtwist.client import Client
-from kvtwist.errors import Forbidden
+from kvtwist.errors import Forbidden, ManyFailed, Unavailable
 from tests.cli.data.test_import import ClusterCommandTestCase
 from tests.cli.data.test_undo import backup_of, state_of
 from tests.cluster import CLIENT_IP
@@ -58,6 +59,48 @@ class FlagTests(ClusterCommandTestCase):
             self.assertEqual(self.command("import", "--missing", *options, text=lines)[2], "")
             self.assertEqual(self.result(proxy.entry(key, "Value", "Flags")), ("eA==", FLAGS))
 
+    def test_a_live_export_has_the_lines_of_a_backup(self):
+        self.patch(live_export, "PAGE_KEYS", 2)
+        for prefix, meta in (("a/", "kvhttp:"), ("b/", "z/"), ("{t}:", "kvhttp:"), ("c{u}", "z/")):
+            own = prefix if prefix.startswith("{") else ""
+            proxy = Proxy(self.kv, prefix=own.encode(), meta_prefix=meta.encode())
+            for name, flags in (("lock", FLAGS), ("plain", 0), ("void", 7)):
+                self.result(proxy.put(f"{prefix.removeprefix(own)}{name}?flags={flags}"))
+            self.command("put", f"{prefix}void", "native")
+            options = prefix, f"--meta-prefix={meta}"
+            saved = self.kvcli("export", "--from=-", *options, stdin=self.backup())[1]
+            for more in ([], ["--snapshot"]):
+                code, out, err = self.command("export", *options, *more)
+                self.assertEqual((code, out.splitlines(), err), (0, sorted(saved.splitlines()), ""))
+            found = [json.loads(line).get("consul_flags") for line in out.splitlines()]
+            self.assertEqual(found, [str(FLAGS), None, None])
+
+    def test_an_export_that_fails_halfway_is_not_imported(self):
+        self.result(Proxy(self.kv).put("a?flags=1"))
+        self.command("put", "b", "1")
+        self.patch(live_export, "PAGE_KEYS", 1)
+        answers = [succeed({}), fail(ManyFailed(errors={b"b": Unavailable("no leader")}))]
+        self.patch(Client, "get_many", lambda *_: answers.pop(0))
+        code, lines, _ = self.command("export")
+        self.assertEqual((code, lines.count("\n")), (3, 2))
+        code, _, err = self.command("import", "--prefix=copy:", text=lines)
+        self.assertEqual((code, self.command("count", "copy:")[1]), (2, "0\n"))
+        self.assertIn("has failed", err)
+
+    def test_an_export_without_the_right_to_read_flags(self):
+        self.command("put", "a", "1")
+        scan = Client.scan
+
+        def restricted(client, prefix, **options):
+            if prefix != b"a":
+                raise Forbidden("no right")
+            return scan(client, prefix, **options)
+
+        self.patch(Client, "scan", restricted)
+        code, out, err = self.command("export", "a")
+        self.assertEqual((code, json.loads(out)["value"]), (0, "1"))
+        self.assertIn("no flags", err)
+
     def test_locks_and_void_flags_in_a_backup(self):
         proxy = Proxy(self.kv, prefix=b"{t}")
         for behavior in ("release", "delete"):
@@ -96,7 +139,7 @@ class FlagTests(ClusterCommandTestCase):
             self.assertIn(f"flags of key '{key}'", err)
 
     def test_bad_options(self):
-        for words in (("import", "--meta-prefix="), ("export", "--meta-prefix=m/")):
+        for words in (("import", "--meta-prefix="), ("export", "--meta-prefix={m}")):
             code, _, err = self.command(*words)
             self.assertEqual(code, 2)
             self.assertIn("--meta-prefix", err)

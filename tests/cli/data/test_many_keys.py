@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvtwist.cli.data import many_keys
+from kvtwist.cli.data import live_export, many_keys
 from kvtwist.cli.data import one_key as data
 from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError, TooLarge
@@ -37,11 +37,11 @@ class ManyKeysTests(CommandTestCase):
         self.assertEqual(self.said(scan, b"", False, 1), {"folder": "a:"})
 
     def test_export_of_a_snapshot(self):
-        plain = self.run_command(many_keys.export, b"a:", False, False)[1].out
-        self.assertEqual(self.run_command(many_keys.export, b"a:", True, False)[1].out, plain)
+        plain = self.run_command(live_export.export, b"a:", False, False)[1].out
+        self.assertEqual(self.run_command(live_export.export, b"a:", True, False)[1].out, plain)
         self.assertEqual(plain.count("\n"), 2)
         self.patch(client_module, "SNAPSHOT_BYTES_MAX", 200)
-        self.assertRaises(TooLarge, self.run_command, many_keys.export, b"a:", True, False)
+        self.assertRaises(TooLarge, self.run_command, live_export.export, b"a:", True, False)
 
     def test_scan_is_unambiguous(self) -> None:
         """Different keys print differently, and each line has one tab."""
