@@ -222,6 +222,12 @@ FLAGS: Final[list[list[Any]]] = [
         "then read, change and delete all data.",
     ],
     [
+        "insecure-engine",
+        None,
+        "Let a gateway reach a database on another machine without verified TLS. Others on the "
+        "network can then read and change all data.",
+    ],
+    [
         "replace",
         None,
         "Rejoin with an empty disk, as the existing member that --id names.",
@@ -262,6 +268,7 @@ def node_config(values: Mapping[str, Any]) -> NodeConfig:
         engine=values["engine"],
         cert=values["cert"],
         insecure=bool(values["insecure"]),
+        insecure_engine=bool(values["insecure-engine"]),
         http=None if values["http"] is None else parse_address(values["http"]),
         limits=Limits(**limit_values(Limits, values)),
         cluster_version_max=values["cluster-version-max"] or 0,

@@ -15,11 +15,18 @@ from kvtwist.cli.cluster.status import status
 from kvtwist.cli.show import Printer
 from kvtwist.core.address import parse_address
 from kvtwist.core.state.answers import BelowWindow, UnknownSession, Written
-from kvtwist.core.state.commands import OpenSession, Write
-from kvtwist.core.state.operations import Increment
+from kvtwist.core.state.commands import NO_SESSION, OpenSession, Write
+from kvtwist.core.state.operations import Delete, Increment
 from kvtwist.core.status.view import ClusterView
-from kvtwist.errors import ConfigurationError, EngineUnavailable, Refused, Unavailable
+from kvtwist.errors import (
+    ConfigurationError,
+    EngineUnavailable,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+)
 from kvtwist.node.external.sessions import FORGET_EVERY
+from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.service import NodeConfig
 from kvtwist.web.source import ClusterSource
 from kvtwist.wire.commands import OpenBackup, ReadTopology
@@ -45,6 +52,22 @@ class LostAnswerTests(SynchronousTestCase):
             self.assertEqual(counted.number, 3)
 
         self.gateways.run(test())
+
+    def test_a_stored_answer_needs_a_write(self) -> None:
+        """A failover may still lose it. So may the deletion that a write without a session sees."""
+        network, engine = self.gateways.network, self.gateways.engine
+        records = partitions_of(self.gateways.nodes[1])._records
+        session = self.gateways.run(records.sessions.open(OpenSession(0, GENERATION, 60_000)))
+        write = Write(0, GENERATION, session.session, 0, 0, (Increment(b"hits", 1),))
+        answer = network.result_of(records.writes.write(write))
+        engine.is_read_only = True
+        for node in self.gateways.nodes.values():
+            retry = partitions_of(node)._records.writes.write(write)
+            self.assertRaises(OutcomeUnknown, network.result_of, retry)
+        delete = Write(0, GENERATION, NO_SESSION, 0, 0, (Delete(b"absent"),))
+        self.assertRaises(EngineUnavailable, network.result_of, records.writes.write(delete))
+        engine.is_read_only = False
+        self.assertEqual(network.result_of(records.writes.write(write)), answer)
 
     def test_many_keys(self) -> None:
         """More writes than a session has room for all succeed, although answers are lost."""

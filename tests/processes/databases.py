@@ -122,9 +122,15 @@ class Gateways:
     """
 
     def __init__(
-        self, processes: Processes, url: str, count: int = 2, twistd: tuple[str, ...] = TWISTD
+        self,
+        processes: Processes,
+        url: str,
+        count: int = 2,
+        twistd: tuple[str, ...] = TWISTD,
+        options: tuple[str, ...] = (),
     ) -> None:
-        self._processes, self._url, self._twistd = processes, url, twistd
+        self._processes, self._twistd = processes, twistd
+        self._options = f"--engine={url}", *options
         ports = free_ports(2 * count)
         self.ports, self._http_ports = ports[:count], ports[count:]
         self.peers = [f"127.0.0.1:{port}" for port in self.ports]
@@ -135,7 +141,7 @@ class Gateways:
     def start(self, number: int) -> Program:
         port = self.ports[number]
         options = f"--id=gate-{port}", f"--addr=:{port}", f"--http=:{self._http_ports[number]}"
-        command = (*self._twistd, "-n", "kvnode", *options, f"--engine={self._url}")
+        command = (*self._twistd, "-n", "kvnode", *options, *self._options)
         return self._processes.run(command, f"gate-{port}")
 
     def trouble(self, number: int = 0) -> str:

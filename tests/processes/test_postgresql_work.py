@@ -71,8 +71,8 @@ class EngineCase(TestCase):
         self.server.set("autovacuum", "off")
         self.admin = self.connect(autocommit=True)
 
-    def connect(self, **options):
-        connection = psycopg.connect(self.server.url, **options)
+    def connect(self, url=None, **options):
+        connection = psycopg.connect(url or self.server.url, **options)
         self.addCleanup(connection.close)
         return connection
 
@@ -313,14 +313,6 @@ class SweepTests(EngineCase):
         self.admin.execute("INSERT INTO kvtwist_expiry VALUES (1, 1, now() - interval '1 hour')")
         await engine.sweep()
         self.assertEqual(self.value("SELECT count(*) FROM kvtwist_expiry"), 1)
-
-    async def test_without_pipelines(self):
-        """As with a libpq before 14."""
-        self.patch(pool, "_HAS_PIPELINES", False)
-        engine = await self.open()
-        self.add_ended(1, keys=3)
-        self.assertFalse(await engine.sweep())
-        self.assertEqual(self.keys_of(1), 0)
 
     async def test_failure_has_its_reason(self):
         engine = await self.open()

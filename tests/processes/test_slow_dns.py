@@ -136,7 +136,7 @@ class GatewayTests(SynchronousTestCase):
     def check(self, url, restart):
         url = url.replace("127.0.0.1", "silent.example:1,slow.example")
         twistd = sys.executable, "-c", SLOW_DNS + ONE_ANSWER + TWISTD
-        gateways = Gateways(self.processes, url, 1, twistd)
+        gateways = Gateways(self.processes, url, 1, twistd, ("--insecure-engine",))
         with Client(gateways.peers[0], timeout_seconds=30) as client:
             client.put("fig", "green")
             restart()

@@ -239,10 +239,28 @@ class ExternalWrites:
             return {}
         found = await self._engine.read(names, is_late=partial(_are_late, writes))
         entries = dict(zip(names, found, strict=True))
-        for each in asking:
-            if (answer := known_answer(each.write, entries)) is not None:
-                self._end(each, answer)
+        if known := {
+            each: answer
+            for each in asking
+            if (answer := known_answer(each.write, entries)) is not None
+        }:
+            await self._end_known(known, entries)
         return {key: entries[DATA + key] for key in keys}
+
+    async def _end_known(self, known: dict[QueuedWrite, Answer], entries: Entries) -> None:
+        """A failover may still lose a stored answer, so a write must confirm it first. If one is
+        gone by then, the writes go on, and the conditions of their commit decide."""
+        names = (session_keys(each.write)[-1] for each in known)
+        stored = {name: entry.revision for name in names if (entry := entries[name])}
+        try:
+            if stored and await self._engine.write(Transaction(stored, {})) is None:
+                return
+        except KvtwistError as error:
+            for each in known:
+                self._end(each, Failure(OutcomeUnknown(f"the write is not confirmed: {error}")))
+            return
+        for each, answer in known.items():
+            self._end(each, answer)
 
     async def _commit(
         self, writes: Sequence[QueuedWrite], found: Entries, spare: range, has_claim: bool
@@ -261,7 +279,8 @@ class ExternalWrites:
         try:
             for key, record in merged.changes.items():
                 transaction.changes[DATA + key] = record and await self._new_entry(record, now_ms)
-            revision = await self._send(transaction, partial(_is_one_late, writes), is_contended)
+            is_late = partial(_is_one_late, writes)
+            revision = await self._engine.write(transaction, is_late, is_contended)
         except OutcomeUnknown as error:  # not of the writes that were left for the next batch
             for each in writes:
                 self._end(each, Failure(error))
@@ -279,13 +298,6 @@ class ExternalWrites:
             return entries
         remaining = await self._expired.delete([DATA + key for key in entries], found, now_ms)
         return dict(zip(entries, alive, strict=True)) if remaining == alive else None
-
-    async def _send(
-        self, transaction: Transaction, is_late: IsLate, is_contended: bool
-    ) -> int | None:
-        if not transaction.changes:  # the read was its moment
-            return max(transaction.revisions.values(), default=0) + 1
-        return await self._engine.write(transaction, is_late, is_contended)
 
     async def _new_entry(self, record: StateRecord, now_ms: int) -> NewEntry:
         lease = NO_LEASE

@@ -14,6 +14,8 @@ Rules for an engine:
    may have the same one.
 5. Every call ends within seconds, also if the database is frozen.
 6. No error and no name has a secret.
+7. A write that has succeeded survives a failover, and so do the entries of its conditions. A read
+   does not promise that: it can see a write whose outcome is unknown.
 """
 
 from __future__ import annotations
@@ -212,8 +214,8 @@ class ExternalEngine(Protocol):
         """Close all connections."""
 
 
-OpenEngine: TypeAlias = Callable[[Any, str], ExternalEngine]
-"""Takes a reactor and the text of ``--engine``."""
+OpenEngine: TypeAlias = Callable[[Any, str, bool], ExternalEngine]
+"""Takes a reactor, the text of ``--engine``, and ``--insecure-engine``."""
 
 SCHEMES: Final = {
     "etcd": "etcd",
@@ -224,17 +226,18 @@ SCHEMES: Final = {
 _PASSWORD_ADVICE: Final = {"etcd": "ETCD_PASSWORD", "postgresql": "~/.pgpass or PGPASSWORD"}
 
 
-def open_engine(reactor: Any, url: str) -> ExternalEngine:
+def open_engine(reactor: Any, url: str, is_insecure: bool = False) -> ExternalEngine:
     """The engine for ``--engine=URL``. It connects when it is first used.
 
-    :raises ConfigurationError: when the URL is wrong, or a package is missing.
+    :param is_insecure: whether it may reach other machines without verified TLS.
+    :raises ConfigurationError: when the URL is wrong or unsafe, or a package is missing.
     """
     # Each engine is imported only where it is used: psycopg makes the start slower.
     scheme = check_url(url)
     if scheme == "etcd":
         from kvtwist.storage.external.etcd.engine import Etcd
 
-        return Etcd(reactor, url)
+        return Etcd(reactor, url, is_insecure=is_insecure)
     try:
         from kvtwist.storage.external.postgresql.engine import open_postgresql
     except ImportError as error:
@@ -242,7 +245,15 @@ def open_engine(reactor: Any, url: str) -> ExternalEngine:
             f"--engine=postgresql://... needs another package ({error}): "
             "pip install 'PATH/TO/kvtwist[sql]'"
         ) from error
-    return open_postgresql(reactor, url)
+    return open_postgresql(reactor, url, is_insecure)
+
+
+def unprotected(place: str, remedy: str) -> ConfigurationError:
+    """The refusal of a database on another machine."""
+    return ConfigurationError(
+        f"{place} may be on another machine, so it needs verified TLS: {remedy}. With "
+        "--insecure-engine, others on the network can read and change all data"
+    )
 
 
 def check_url(url: str) -> str:

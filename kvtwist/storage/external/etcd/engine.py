@@ -18,6 +18,7 @@ from kvtwist.storage.external import (
     EntryScan,
     LeaseEnded,
     Transaction,
+    unprotected,
 )
 from kvtwist.storage.external.etcd.changes import Changes
 from kvtwist.storage.external.etcd.counting import KeyCounts
@@ -45,13 +46,21 @@ SWEEP_LEASES_MAX: Final = 16
 class Etcd:
     """An `ExternalEngine`.
 
-    :raises ConfigurationError: when the URL is wrong.
+    :param is_insecure: whether other machines may be reached without TLS.
+    :raises ConfigurationError: when the URL is wrong or unsafe.
     """
 
     def __init__(
-        self, reactor: Any, url: str, wall_seconds: Callable[[], float] = time.time
+        self,
+        reactor: Any,
+        url: str,
+        wall_seconds: Callable[[], float] = time.time,
+        is_insecure: bool = False,
     ) -> None:
         settings = read_url(url)
+        for member in settings.members:
+            if not (member.is_loopback or settings.is_secure or is_insecure):
+                raise unprotected(f"etcd at {member}", "begin --engine with etcds://")
         self.name = f"etcd at {','.join(map(str, settings.members))}"
         self._reactor = reactor
         self._wall_seconds = wall_seconds

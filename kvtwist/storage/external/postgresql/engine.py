@@ -107,9 +107,9 @@ _NOT_NOW: Final = ("40", "53", "55", "57", "58", "42P01", "42P10", "42883", _REA
 """SQLSTATEs and their classes. Tables, keys and functions are missing during a restore."""
 
 
-def open_postgresql(reactor: Any, url: str) -> Postgresql:
+def open_postgresql(reactor: Any, url: str, is_insecure: bool) -> Postgresql:
     """The engine for ``postgresql://USER@HOST:PORT/DATABASE``."""
-    return Postgresql(Pool(reactor, url), url.partition("://")[2].partition("?")[0])
+    return Postgresql(Pool(reactor, url, is_insecure), url.partition("://")[2].partition("?")[0])
 
 
 class Postgresql:

@@ -9,6 +9,7 @@ Names are resolved with `kvtwist.names`, so that libpq never waits for DNS. It c
 
 from __future__ import annotations
 
+import ipaddress
 import os
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
@@ -19,10 +20,15 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThreadPool
 
 from kvtwist.endpoint import is_name
-from kvtwist.errors import EngineUnavailable
+from kvtwist.errors import ConfigurationError, EngineUnavailable
 from kvtwist.names import Names, SlowLookup
+from kvtwist.storage.external import unprotected
 
 LOOKUP_SECONDS: Final = 1.0
+VERIFIED: Final = "verify-full"
+"""The only ``sslmode`` that checks whose certificate it is."""
+
+_UNEVEN: Final = "host, hostaddr and port are lists of different lengths"
 
 
 class Server(NamedTuple):
@@ -34,6 +40,33 @@ class Server(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.host or self.hostaddr}:{self.port}".removesuffix(":") or "the local server"
+
+    @property
+    def is_socket(self) -> bool:
+        """Whether it is a directory, an abstract name, or the default."""
+        return not self.hostaddr and self.host[:1] in ("/", "@", "")
+
+    @property
+    def is_local(self) -> bool:
+        """Whether it is on this machine, as far as that is known without DNS."""
+        place = self.hostaddr or self.host
+        if is_name(place):
+            return self.is_socket or place.lower() == "localhost"
+        return ipaddress.ip_address(place).is_loopback
+
+
+def check_protected(options: Mapping[str, Any]) -> None:
+    """Judge *options* together with libpq's environment variables and service file.
+
+    :raises ConfigurationError: when they lead to another machine without verified TLS.
+    """
+    complete = _complete(options)
+    if not (servers := _listed([complete.get(name, "") for name in Server._fields])):
+        raise ConfigurationError(f"--engine: {_UNEVEN}")
+    for server in servers:
+        if not server.is_local and complete.get("sslmode") != VERIFIED:
+            place = f"PostgreSQL at {server.hostaddr or server.host}"
+            raise unprotected(place, f"add sslmode={VERIFIED} to --engine")
 
 
 class Servers:
@@ -49,7 +82,8 @@ class Servers:
 
         :raises EngineUnavailable: when there is none.
         """
-        listed = _listed(await self._lists())
+        if not (listed := _listed(await self._lists())):
+            raise EngineUnavailable(f"PostgreSQL does not work ({_UNEVEN})")
         found = await gatherResults([Deferred.fromCoroutine(self._resolve(s)) for s in listed])
         servers = [server for some in found for server in some]
         if not servers:
@@ -78,8 +112,7 @@ class Servers:
 
     async def _resolve(self, server: Server) -> list[Server]:
         host, reactor = server.host, self._reactor
-        is_socket = host[:1] in ("/", "@", "")  # a directory, an abstract name, or the default
-        if server.hostaddr or is_socket or not is_name(host):
+        if server.hostaddr or server.is_socket or not is_name(host):
             return [server]
         try:
             addresses = await Names.of(reactor).resolve(reactor, host, LOOKUP_SECONDS)
@@ -89,22 +122,22 @@ class Servers:
 
 
 def _listed(lists: list[str]) -> list[Server]:
+    """Empty if the lists do not fit together."""
     hosts, addresses, ports = (text.split(",") if text else [] for text in lists)
     count = len(addresses or hosts) or 1
     hosts, addresses = hosts or [""] * count, addresses or [""] * count
     if len(ports) <= 1:
         ports = (ports or [""]) * count
     if not len(hosts) == len(ports) == count:
-        raise EngineUnavailable(
-            "PostgreSQL does not work (host, hostaddr and port are lists of different lengths)"
-        )
+        return []
     return [*map(Server, hosts, addresses, ports, strict=False)]
 
 
 def _complete(options: Mapping[str, Any]) -> dict[str, str]:
-    """*options*, with those of the service file. libpq reads that only for a connection, which a
-    wrong ``sslmode`` ends before it has begun."""
-    connection = pq.PGconn.connect_start(make_conninfo(**{**options, "sslmode": "-"}).encode())
+    """*options*, with those of the service file and the environment. libpq reads these only for a
+    connection, which a wrong ``target_session_attrs`` ends before it has begun."""
+    doomed = make_conninfo(**{**options, "target_session_attrs": "-"})
+    connection = pq.PGconn.connect_start(doomed.encode())
     try:
         return {
             each.keyword.decode(): os.fsdecode(each.val) for each in connection.info if each.val

@@ -3,10 +3,10 @@
 Only connecting runs on a thread. Each statement is a transaction of its own, and none is prepared
 by name, so a pooler may give each to another backend. Values are in PostgreSQL's binary format.
 
-Each statement comes with settings for its own transaction. They make the planner use indexes,
-whatever its statistics say. And they end a backend that the gateway has given up: by default, one
-that works or waits for a lock does not notice, and new connections would fill the server. Nothing
-is cancelled: a write that waits for a synchronous standby would then look committed.
+Each statement comes with settings for its own transaction. They choose ``read committed``, and make
+the planner use indexes, whatever its statistics say. And they end a backend that the gateway has
+given up: by default, one that works or waits for a lock does not notice, and new connections would
+fill the server. Nothing is cancelled: readers would then see a write that the standby lacks.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.errors import Diagnostic
 from psycopg.pq.abc import PGresult
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReadWriteDescriptor
@@ -30,7 +31,7 @@ from zope.interface import implementer
 
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import ConfigurationError, EngineUnavailable
-from kvtwist.storage.external.postgresql.hosts import Server, Servers
+from kvtwist.storage.external.postgresql.hosts import VERIFIED, Server, Servers, check_protected
 
 CONNECTIONS_MAX: Final = 8
 SILENT_SECONDS: Final = 3.0
@@ -58,6 +59,9 @@ _SETTINGS: Final = {
     "enable_sort": "off",
     "jit": "off",  # a plan that needs one of the above looks costly
 }
+_ISOLATION: Final = "SET transaction_isolation = 'read committed'"
+"""After a wait for a lock, a function's next statement must see the current rows. This form lasts
+for one transaction, too, and the server logs no warning for it in a pipeline."""
 _SET: Final = "SELECT " + ", ".join(f"set_config('{n}', '{v}', true)" for n, v in _SETTINGS.items())
 """A statement of its own, because the next is planned, and its tables are locked, before it runs. A
 pipeline makes one transaction of both."""
@@ -69,7 +73,8 @@ SELECT pg_is_in_recovery()::int::bigint,
     (current_setting('server_version_num')::int >= 140000 AND version() ~ 'linux')::int::bigint
 """
 """Whether it is a standby, is read-only, and takes `_CHECK_CLIENT`."""
-_HAS_PIPELINES: Final = pq.version() >= 140000
+_LIBPQ_MIN: Final = 140000
+"""The first with pipelines."""
 
 
 class Array(NamedTuple):
@@ -115,10 +120,15 @@ class _NoPrimary(Exception):
 class Pool:
     """The connections of one gateway.
 
-    :raises ConfigurationError: when the URL is wrong.
+    :param is_insecure: whether other machines may be reached without verified TLS.
+    :raises ConfigurationError: when the URL is wrong or unsafe.
     """
 
-    def __init__(self, reactor: Any, url: str) -> None:
+    def __init__(self, reactor: Any, url: str, is_insecure: bool = False) -> None:
+        if pq.version() < _LIBPQ_MIN:
+            raise ConfigurationError(
+                "--engine=postgresql://... needs libpq 14 or later: pip install 'psycopg[binary]'"
+            )
         try:
             given = conninfo_to_dict(url)
         except psycopg.Error as error:
@@ -128,6 +138,9 @@ class Pool:
         self._options: dict[str, Any] = {**defaults, **given, "target_session_attrs": "any"}
         # Any other wish means the primary, too: a standby's reads would be stale.
         self._needs_writable = given.get("target_session_attrs") == "read-write"
+        self._is_insecure = is_insecure
+        if not is_insecure:
+            check_protected(self._options)
         self._servers = Servers(reactor, self._options)
         self._wary_until_seconds = 0.0
         self._reactor = reactor
@@ -219,6 +232,8 @@ class Pool:
     async def _connect_to(self, server: Server) -> _Session:
         """Only an answer shows that a server is there: a pooler takes logins without one."""
         reactor, options = self._reactor, {**self._options, **server._asdict()}
+        if not (server.is_local or self._is_insecure):
+            options["sslmode"] = VERIFIED  # a service file may have changed since the start
         self._check_open()
         connection = await deferToThreadPool(
             reactor, reactor.getThreadPool(), psycopg.connect, **options
@@ -268,6 +283,14 @@ class _Session:
         self._timer: Any = None
         self._seconds = 0.0
         self._is_piped = False
+        self._is_unconfirmed = False
+        connection.add_notice_handler(self._on_notice)
+
+    def _on_notice(self, notice: Diagnostic) -> None:
+        """A commit whose wait for the standby is cancelled succeeds, with a warning. That has no
+        code of its own, and its text is translated."""
+        if notice.source_file == "syncrep.c" and notice.severity_nonlocalized == "WARNING":
+            self._is_unconfirmed = True
 
     def has_input(self) -> bool:
         with _Selector() as selector:
@@ -285,15 +308,17 @@ class _Session:
         self._answer, self._result, self._seconds = answer, None, seconds
         self._timer = self._reactor.callLater(seconds, self.lose, "it does not answer")
         self._reactor.addReader(self)
-        self._is_piped = _HAS_PIPELINES and has_settings and arguments is not None
-        settings = _SET + _CHECK_CLIENT if self.checks_client else _SET
+        self._is_piped = arguments is not None
+        settings = [_ISOLATION]
+        if has_settings:
+            settings.append(_SET + _CHECK_CLIENT if self.checks_client else _SET)
         try:
-            if self._is_piped:
-                self._pq.enter_pipeline_mode()
-                self._pq.send_query_params(settings.encode(), None)
             if arguments is None:
-                self._pq.send_query(f"{settings};{sql}".encode())
+                self._pq.send_query(";".join((*settings, sql)).encode())
             else:
+                self._pq.enter_pipeline_mode()
+                for each in settings:
+                    self._pq.send_query_params(each.encode(), None)
                 values = [*map(_binary, arguments)]
                 self._pq.send_query_params(
                     sql.encode(),
@@ -302,7 +327,6 @@ class _Session:
                     [pq.Format.BINARY] * len(values),
                     pq.Format.BINARY,
                 )
-            if self._is_piped:
                 self._pq.pipeline_sync()
             if self._pq.flush():
                 self._reactor.addWriter(self)
@@ -325,6 +349,8 @@ class _Session:
             if not self._take_results():
                 self._timer.reset(self._seconds)
                 return
+            if self._is_unconfirmed:
+                raise NoAnswer("someone has ended the wait for the synchronous standby")
         except (psycopg.Error, NoAnswer) as error:
             self.lose(_line(error))
             return

@@ -19,6 +19,9 @@ them. So reads are refused until a write has committed since: the standby then h
 That write leaves the server's start time in ``kvtwist_confirmed``. The table is unlogged, because
 recovery from the crash of one backend empties it, and keeps the start time.
 
+**So does an ended wait for the standby**, by ``pg_cancel_backend`` or ``pg_terminate_backend``. The
+outcome of that write is unknown. A retry finds its answer, and confirms it with another write.
+
 **A lease** ends in two steps. First its ``seconds`` become 0, and no write may use it. Only then
 its entries are deleted, so no write sees a session that has lost some of its answers.
 `kvtwist.storage.external.postgresql.sweep` has the rest.
@@ -53,10 +56,13 @@ DELETE: Final = -2
 NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 NO_SYNC: Final = "set_config('synchronous_commit', 'off', true)::bytea"
 """What may be lost in a crash waits for no disk or standby. The next write makes it durable."""
-SYNC: Final = """CASE WHEN current_setting('synchronous_commit') = 'off'
-    THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END"""
-"""A condition of each call of ``kvtwist_write``. It is not in the function, because a database may
-keep that of an older gateway."""
+SYNC: Final = """set_config('client_min_messages', 'warning', true) || set_config(
+    'synchronous_commit',
+    coalesce(substring(current_setting('synchronous_commit') FROM 'remote_.*'), 'on'), true
+) <> ''"""
+"""A condition of each call of ``kvtwist_write``: its commit waits for the disk and the synchronous
+standby, and the server warns if someone ends that wait. It is not in the function, because a
+database may keep that of an older gateway."""
 
 IS_CURRENT: Final = """
 SELECT 1::bigint WHERE to_regclass('kvtwist_writer') IS NOT NULL
