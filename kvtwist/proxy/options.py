@@ -87,8 +87,8 @@ class ProxyOptions(ProgramOptions):
         [
             "insecure",
             None,
-            "Allow clients on other machines even if the proxy has no TLS or no login. Also allow "
-            "nodes on other machines even without --cert.",
+            "Allow clients without a login even with --cert, and clients on other machines even "
+            "without TLS or a login. Also allow nodes on other machines even without --cert.",
         ]
     ]
     checks: ClassVar[Mapping[str, Callable[[str], object]]] = {
@@ -101,6 +101,7 @@ class ProxyOptions(ProgramOptions):
     listen: Address
     http: Address | None
     secret: bytes | None
+    cert: Path | str | None
 
     def configure(self) -> None:
         """Check the options together, and read the files that they name."""
@@ -116,11 +117,19 @@ class ProxyOptions(ProgramOptions):
                 "--http is for health and metrics: give it another port than --addr"
             )
         self.secret = None if path is None else read_secret(option, path)
-        is_guarded = self["tls-cert"] is not None and (path or self["tls-client-ca"]) is not None
+        has_login = (path or self["tls-client-ca"]) is not None
+        is_guarded = has_login and self["tls-cert"] is not None
         if not (self.listen.is_loopback or is_guarded or self["insecure"]):
             raise ConfigurationError(
                 f"other machines can reach --addr={self['addr']}: add --tls-cert, and "
                 f"{option} or --tls-client-ca; or --insecure"
+            )
+        self.cert = self["cert"] or os.environ.get("KVTWIST_CERT")
+        if self.cert and not (has_login or self["insecure"]):
+            source = "--cert" if self["cert"] else "KVTWIST_CERT"
+            raise ConfigurationError(
+                f"every user of this machine would get the rights of {source} through this proxy: "
+                f"add {option}, or --tls-cert and --tls-client-ca; or --insecure"
             )
         self.name_files(str(self.listen.port))
 
@@ -145,7 +154,7 @@ def proxy_program(options: ProxyOptions, make: Callable[[Any, Client], ProxyServ
     reactor = prepared_reactor(options)
 
     def proxy() -> ProxyService:
-        cert = options["cert"] or os.environ.get("KVTWIST_CERT")
+        cert = options.cert
         client = Client(
             reactor,
             options["peers"],

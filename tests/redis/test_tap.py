@@ -45,6 +45,17 @@ class OptionTests(SynchronousTestCase):
         for words in ((tls, password), (tls, clients), ("--insecure",)):
             self.assertEqual(self.parsed(public, *words).config.listen.host, "0.0.0.0")
 
+    def test_a_certificate_needs_a_login(self):
+        """Even on loopback. Both proxies have this code."""
+        cert, tls = f"--cert={self.pem}", f"--tls-cert={self.pem}"
+        for words in ((), (tls,)):
+            self.assertRegex(self.refusal(cert, *words), "--cert .* add --password-file")
+        with mock.patch.dict(os.environ, KVTWIST_CERT=str(self.pem)):
+            self.assertIn("KVTWIST_CERT", self.refusal())
+        logins = (f"--password-file={self.password}",), (tls, f"--tls-client-ca={self.pem}")
+        for words in (*logins, ("--insecure",)):
+            self.assertEqual(self.parsed(cert, *words).cert, self.pem)
+
     def test_flags_over_variables_over_the_file(self):
         file = self.pem.with_name("proxy.toml")
         file.write_text('addr = ":1"\ndatabases = 2\ntimeout = "3s"\npassword-file = "password"\n')
