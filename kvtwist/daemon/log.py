@@ -17,7 +17,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, TypeAlias
+from itertools import count, takewhile
+from typing import Any, Final, TypeAlias, override
 
 from twisted.logger import (
     ILogObserver,
@@ -39,6 +40,7 @@ TEXT: Final = "text"
 JSON: Final = "json"
 JOURNAL: Final = "journal"
 FORMS: Final = (TEXT, JSON, JOURNAL)
+ROTATED_FILES_MAX: Final = 20
 
 _PRIORITIES: Final = {
     LogLevel.debug: 7,
@@ -63,6 +65,11 @@ def default_form(environment: Mapping[str, str] = os.environ) -> str:
 
 class _LogFile(LogFile):
     """Twisted's keeps the mode of a file by a change of the umask, which all threads share."""
+
+    @override
+    def listLogs(self) -> list[int]:
+        """Only an unbroken row from 1. Twisted would also delete an archive like ``.20270101``."""
+        return [*takewhile(lambda number: os.path.exists(f"{self.path}.{number}"), count(1))]
 
     def rotate(self) -> None:
         mode, self.defaultMode = self.defaultMode, None
@@ -93,7 +100,7 @@ class LogWriter:
         if form == TEXT and syslog_prefix is not None:
             self._observe = _to_syslog(self.queue, syslog_prefix)
         elif path not in (None, "-"):
-            self._file = _LogFile.fromFullPath(path)
+            self._file = _LogFile.fromFullPath(path, maxRotatedFiles=ROTATED_FILES_MAX)
             self._write = self._file.write
 
     def __call__(self, event: dict[str, Any]) -> None:

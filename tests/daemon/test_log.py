@@ -75,6 +75,18 @@ class LogTests(SynchronousTestCase):
         self.assertTrue(Path(f"{path}.1").exists())
         self.assertEqual(path.stat().st_mode & 0o777, 0o640)
 
+    def test_rotation_keeps_twenty_files(self) -> None:
+        """The newest, and those that it has not made."""
+        (directory := Path(self.mktemp())).mkdir()
+        old = {f"log.{number}": f"{number}" for number in range(1, 31)}
+        others = {"log.20270101": "an archive", "log.30.gz": "another"}
+        for name, text in {"log": "0", **old, **others}.items():
+            (directory / name).write_text(text)
+        LogWriter("text", str(directory / "log")).rotate()
+        kept = {f"log.{number + 1}": f"{number}" for number in range(20)}
+        found = {path.name: path.read_text() for path in directory.iterdir()}
+        self.assertEqual(found, {"log": "", **kept, **others})
+
     def test_failed_writes_are_counted(self) -> None:
         path = Path(self.mktemp())
         write, before = LogWriter("text", str(path)), LogQueue.dropped_total
