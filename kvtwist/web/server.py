@@ -24,7 +24,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from io import BytesIO
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, override
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IHalfCloseableProtocol, IListeningPort
@@ -58,6 +58,7 @@ _HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
+_TOO_LARGE: Final = b"HTTP/1.1 413 Payload Too Large\r\n\r\n"
 _ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/]*)/?(.*)", re.IGNORECASE)
 _SCRIPT = re.compile(rb"<script(?:\s[^>]*)?>(.*?)</script>", re.DOTALL | re.IGNORECASE)
 
@@ -99,6 +100,10 @@ class WebRequest(http.Request):
     _is_refused = False
     _body_bytes = 0
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        options["parsePOSTFormSubmission"] = False  # no path takes a form
+        super().__init__(*arguments, **options)
+
     def gotLength(self, length: int | None) -> None:
         """The headers are complete. *length* is ``None`` if it is not known."""
         self.content = BytesIO()
@@ -114,7 +119,7 @@ class WebRequest(http.Request):
     def _check_size(self, body_bytes: int) -> None:
         if body_bytes > BODY_BYTES_MAX and not self._is_refused:
             self._is_refused = True
-            self.channel.transport.write(b"HTTP/1.1 413 Payload Too Large\r\n\r\n")
+            self.channel.transport.write(_TOO_LARGE)
             self.channel.loseConnection()
 
     def process(self) -> None:
@@ -387,6 +392,16 @@ class _Channel(http.HTTPChannel):
     def resetTimeout(self) -> None:
         """Twisted calls this for all data that arrives, to give the other end more time. With a
         byte now and then it could hold its place for ever."""
+
+    @override
+    def headerReceived(self, line: bytes) -> bool:
+        """Return whether the header is valid."""
+        try:
+            return bool(super().headerReceived(line))
+        except ValueError:  # a Content-Length with more digits than Python converts
+            self.transport.write(_TOO_LARGE)
+            self.loseConnection()
+            return False
 
     def checkPersistence(self, request: WebRequest, version: bytes) -> bool:
         """Whether the connection stays open after the answer."""

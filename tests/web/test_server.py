@@ -217,12 +217,22 @@ class SiteTests(SynchronousTestCase):
         length = f"Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n".encode()
         chunk = b"%x\r\n%s\r\n" % (1024, b"x" * 1024)
         chunks = b"Transfer-Encoding: chunked\r\n\r\n" + chunk * (BODY_BYTES_MAX // 1024 + 1)
-        for rest in (length, chunks, length + b"x" * (BODY_BYTES_MAX + 1)):
+        digits = b"Content-Length: %s\r\n" % (b"9" * 9000)
+        absurd = digits + b"\r\n", digits + b"Accept: */*\r\n\r\n"
+        for rest in (length, chunks, length + b"x" * (BODY_BYTES_MAX + 1), *absurd):
             visitor = Visitor(self.site)
             visitor.send(b"POST /act HTTP/1.1\r\nHost: localhost\r\n" + rest)
             self.assertEqual(visitor.transport.value(), b"HTTP/1.1 413 Payload Too Large\r\n\r\n")
             self.assertTrue(visitor.transport.disconnecting)
         self.assertEqual(self.button.received, [])
+
+    def test_no_form_is_parsed(self) -> None:
+        """Twisted's parser raises for some."""
+        for kind in (b"\xff", b"multipart/form-data; boundary=\xff", b"multipart/form-data"):
+            visitor = Visitor(self.site)
+            head = b"POST /none HTTP/1.1\r\nContent-Length: 1\r\nContent-Type: %s\r\n\r\n" % kind
+            visitor.send(head + b"x")
+            self.assertEqual(visitor.received()[0], 404)
 
     def test_nonsense(self) -> None:
         """Bytes that are no request end the connection."""
