@@ -135,26 +135,45 @@ class Browser:
             raise AssertionError(f"{expression}\n{answer['exceptionDetails']}")
         return answer["result"].get("value")
 
-    async def until(self, condition: str) -> None:
+    async def until(self, condition: str, wait_ms: int = WAIT_MS) -> None:
         """Wait until a JavaScript expression is true."""
         is_true = await self.evaluate(f"""new Promise(done => {{
             const since = performance.now();
             const look = () => {{
                 let isTrue = false;
                 try {{ isTrue = Boolean({condition}); }} catch {{}}
-                if (isTrue || performance.now() - since > {WAIT_MS}) done(isTrue);
+                if (isTrue || performance.now() - since > {wait_ms}) done(isTrue);
                 else setTimeout(look, 20);
             }};
             look();
         }})""")
         if not is_true:
-            raise AssertionError(f"not true after {WAIT_MS} ms: {condition}")
+            raise AssertionError(f"not true after {wait_ms} ms: {condition}")
 
     async def press(self, key: str, code: int, text: str = "") -> None:
         """Press a key, for example ``press("Tab", 9)``."""
         common = {"key": key, "code": key, "windowsVirtualKeyCode": code}
         await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **common)
         await self.call("Input.dispatchKeyEvent", type="keyUp", **common)
+
+    async def middle_of(self, element: str) -> tuple[float, float]:
+        """Scroll to the element of a JavaScript expression, and return its place in the window."""
+        x, y = await self.evaluate(f"""{{
+            {element}.scrollIntoView({{block: "nearest"}});
+            const {{x, y, width, height}} = {element}.getBoundingClientRect();
+            [x + width / 2, y + height / 2];
+        }}""")
+        return x, y
+
+    async def click_at(self, x: float, y: float, count: int, at_seconds: float) -> None:
+        """Click with the mouse.
+
+        :param count: 2 for the second click of a double click.
+        :param at_seconds: the event's Unix time, which a busy machine does not change.
+        """
+        common = {"x": x, "y": y, "button": "left", "clickCount": count, "timestamp": at_seconds}
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.call("Input.dispatchMouseEvent", type=kind, **common)
 
     async def look_like(
         self, width: int, height: int, *, dark: bool = False, still: bool = False, scale: float = 1

@@ -1,7 +1,8 @@
 """``/events``: the open pages, and what they get.
 
 Each page keeps one request open, and gets server-sent events: ``data:`` and a JSON list of
-messages (`kvtwist.core.status.view`). The browser connects again by itself after a break.
+messages (`kvtwist.core.status.view`). The browser connects again by itself after a break. An
+empty list is a heartbeat: without it, a page could not tell a quiet cluster from a hung server.
 
 A page that does not read must not fill the memory of this process. While its connection accepts no
 more data, it gets no messages. After that it gets everything anew.
@@ -14,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from twisted.internet.interfaces import IPushProducer
+from twisted.internet.task import LoopingCall
 from twisted.web import http
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
@@ -22,6 +24,7 @@ from zope.interface import implementer
 from kvtwist.core.status.view import Message
 
 VIEWERS_MAX: Final = 32
+HEARTBEAT_SECONDS: Final = 1.0
 
 
 class Viewers(Resource):
@@ -35,9 +38,14 @@ class Viewers(Resource):
     isLeaf = True
 
     def __init__(
-        self, everything: Callable[[], Sequence[Message]], on_watched: Callable[[bool], None]
+        self,
+        reactor: Any,
+        everything: Callable[[], Sequence[Message]],
+        on_watched: Callable[[bool], None],
     ) -> None:
         super().__init__()
+        self._heartbeat = LoopingCall(self._beat)
+        self._heartbeat.clock = reactor
         self._everything = everything
         self._on_watched = on_watched
         self._viewers: dict[_Viewer, None] = {}
@@ -52,6 +60,7 @@ class Viewers(Resource):
         request.notifyFinish().addBoth(lambda _: self._remove(viewer))
         if not self._viewers:
             self._on_watched(True)
+            self._heartbeat.start(HEARTBEAT_SECONDS, now=False)
         self._viewers[viewer] = None
         request.registerProducer(viewer, True)
         viewer.begin()
@@ -69,6 +78,10 @@ class Viewers(Resource):
             for viewer in list(self._viewers):
                 viewer.send(data)
 
+    def _beat(self) -> None:
+        for viewer in list(self._viewers):
+            viewer.beat()
+
     def close(self) -> None:
         """End all streams. The pages then try to connect again."""
         for viewer in list(self._viewers):
@@ -78,6 +91,7 @@ class Viewers(Resource):
         if viewer in self._viewers:
             del self._viewers[viewer]
             if not self._viewers:
+                self._heartbeat.stop()
                 self._on_watched(False)
 
 
@@ -99,6 +113,10 @@ class _Viewer:
             self._has_missed = True
         else:
             self._request.write(data)
+
+    def beat(self) -> None:
+        if not self._is_paused:
+            self._request.write(_event([]))
 
     def close(self) -> None:
         self._request.unregisterProducer()

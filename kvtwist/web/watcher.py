@@ -54,7 +54,7 @@ class Watcher:
         self._source = source
         self._wall_seconds = wall_seconds
         self._facts = facts
-        self.viewers = Viewers(self._everything, self._on_watched)
+        self.viewers = Viewers(reactor, self._everything, self._on_watched)
         self._looking: LoopingCall | None = None
         self._stop_following: Callable[[], None] | None = None
         self._sending: Any = None

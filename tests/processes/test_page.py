@@ -9,6 +9,7 @@ import contextlib
 import json
 import os
 import signal
+import time
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -120,9 +121,36 @@ class BrowserTests(TestCase):
         text: str = await self.browser.evaluate(f"{_element(selector)}.textContent")
         return text
 
-    async def sees(self, selector: str, text: str) -> None:
+    async def sees(self, selector: str, text: str, **options: int) -> None:
         """Wait until an element has this text."""
-        await self.browser.until(f"{_element(selector)}.textContent.includes({json.dumps(text)})")
+        has_text = f"{_element(selector)}.textContent.includes({json.dumps(text)})"
+        await self.browser.until(has_text, **options)
+
+    async def posts_of_clicks(self, first: str, between: Any, second: str) -> list[Any]:
+        """Double-click with the mouse, slowly, and with a hand that slips. Return the requests
+        that change something.
+
+        :param between: waits until the page has changed after the first click.
+        :param second: the button that has then come under the pointer.
+        """
+        await self.browser.evaluate("""{
+            const plain = post;
+            window.posts = [];
+            post = (path, fields, signal) => {
+                if (!["overview", "listing"].includes(path)) posts.push([path, fields]);
+                return plain(path, fields, signal);
+            };
+        }""")
+        browser, began = self.browser, time.time()
+        await browser.click_at(*await browser.middle_of(_element(first)), 1, began)
+        await between()
+        for count, later_seconds in ((1, 0.2), (2, 0.9)):
+            place = await browser.middle_of(_element(second))
+            await browser.click_at(*place, count, began + later_seconds)
+        posts: list[Any] = await browser.evaluate("posts")
+        await browser.click_at(*await browser.middle_of(_element(second)), 1, began + 2)
+        self.assertEqual(await browser.evaluate("posts.length"), len(posts) + 1, "a later click")
+        return posts
 
     async def click(self, selector: str) -> None:
         await self.browser.evaluate(f"{_element(selector)}.click()")
@@ -140,7 +168,7 @@ class PageTests(BrowserTests):
         self.facts: list[dict[str, Any]] = [cluster()]
         self.recording: list[dict[str, Any]] = []
         self.watched: DeferredQueue[int] = DeferredQueue()  # 1: a page is open, 0: none is
-        self.viewers = Viewers(lambda: self.facts, self.watched.put)
+        self.viewers = Viewers(reactor, lambda: self.facts, self.watched.put)
         self.act = _Act()
         (self.port,) = free_ports(1)
         self.listen()
@@ -403,6 +431,65 @@ class LivePageTests(PageTests):
         await self.sees("#title", "Another run")
         await self.sees("#sentence", "Everything works.")
 
+    async def test_quiet_cluster(self) -> None:
+        """Without any news, the page stays connected, and its clock goes on."""
+        await self.show()
+        await self.sees("#sentence", "Everything works.")
+        await self.browser.until("time > 11 + SILENT_SECONDS")
+        self.assertEqual(await self.text("#sentence"), "Everything works.")
+
+    async def test_stream_that_stalls(self) -> None:
+        """As in a hung tunnel. The page names the time of its last news, and recovers."""
+        await self.show()
+        await self.sees("#sentence", "Everything works.")
+        (viewer,) = self.viewers._viewers
+        viewer.pauseProducing()
+        await self.sees("#sentence", "The server of this page does not answer.")
+        await self.browser.until("Math.abs(time - heardAt - clockOffset) < 0.01")
+        viewer.resumeProducing()
+        await self.sees("#sentence", "Everything works.")
+
+    async def test_stream_that_never_resumes(self) -> None:
+        """The page opens another. Its long timers are shortened here."""
+        await self.show()
+        await self.sees("#sentence", "Everything works.")
+        (viewer,) = self.viewers._viewers
+        viewer.pauseProducing()
+        self.facts = [{**cluster(), "t": 20.0, "title": "A new stream"}]
+        await self.browser.evaluate("""{
+            const plain = setTimeout;
+            setTimeout = (call, ms) => plain(call, Math.min(ms, 2000));
+            expectMessage();
+        }""")
+        await self.sees("#title", "A new stream")
+
+    async def test_double_click_on_wake(self) -> None:
+        """The button for Kill takes its place."""
+        self.facts = [cluster(can=["kill", "wake"])]
+        self.facts[0]["nodes"]["node-2"] = ["frozen"]
+        await self.show()
+        button = "#nodes li:nth-child(2) button"
+        await self.sees(button, "Wake")
+
+        async def wakes():
+            self.viewers.send([{"t": 10.1, "nodes": {"node-2": ["up", 5, 16]}}])
+            await self.sees(button, "Kill")
+            self.assertNotEqual(
+                await self.browser.evaluate("document.activeElement.tagName"),
+                "BUTTON",
+                "Enter would kill it",
+            )
+
+        posts = await self.posts_of_clicks(button, wakes, button)
+        self.assertEqual(posts, [["act", {"do": "wake", "node": "node-2"}]])
+
+    async def test_double_click_on_add(self) -> None:
+        self.facts = [cluster(can=["add"])]
+        await self.show()
+        await self.browser.until(f"!{_element('#add-node')}.hidden")
+        posts = await self.posts_of_clicks("#add-node", self.act.requests.get, "#add-node")
+        self.assertEqual(posts, [["act", {"do": "add", "node": ""}]])
+
     async def test_hidden_page(self) -> None:
         """A hidden page closes its stream, because a browser has only six for each server."""
         await self.show()
@@ -548,6 +635,44 @@ class QueueDashboardTests(BrowserTests):
         await self.sees("#outcome", "Cancelled")
         self.assertIsNone(await jobs.show(job_id))
 
+    async def check_double_click(self, jobs, state):
+        """The rows move after the first click."""
+        await self.sees("#states", f"{state.capitalize()} 3")
+        await self.browser.evaluate(f"choose(chosen.address, '{state}')")
+        await self.sees("#jobs-note", f"3 {state} jobs")
+        button = f"#jobs tr:nth-child(2 of .{state}) .retry"
+        chosen = await self.text(f"#jobs tr:nth-child(2 of .{state}) th")
+
+        async def has_run():
+            await self.sees("#outcome", f"Retried the job {chosen}.")
+            await self.sees("#jobs-note", f"2 {state} jobs")
+            self.assertEqual([job.id for job in await jobs.list("waiting")], [chosen])
+
+        posts = await self.posts_of_clicks(button, has_run, button)
+        self.assertEqual([(path, fields["id"]) for path, fields in posts], [("retry", chosen)])
+
+    async def test_double_click_on_run_now(self):
+        jobs = self.client.queue("mail")
+        for name in "abc":
+            await jobs.put("", id=name, delay_seconds=3600)
+        await self.check_double_click(jobs, "delayed")
+
+    async def test_double_click_on_retry(self):
+        jobs = self.client.queue("mail", attempts_max=1)
+        for name in "abc":
+            await jobs.put("", id=name)
+            with contextlib.suppress(ValueError):
+                async with jobs.take():
+                    raise ValueError
+        await self.check_double_click(jobs, "dead")
+
+    async def test_server_that_hangs(self):
+        self.addCleanup(self.server.signal, signal.SIGCONT)
+        self.server.signal(signal.SIGSTOP)
+        await self.sees("#sentence", "Waiting for an answer.", wait_ms=30_000)
+        self.server.signal(signal.SIGCONT)
+        await self.sees("#sentence", "There are no queues.")
+
     async def test_trouble_replaces_the_data(self):
         await self.client.queue("mail").put("hello")
         await self.sees("#jobs", "hello")
@@ -614,6 +739,13 @@ class LocalClusterTests(BrowserTests):
             await self.press(good)
             await self.sees("#sentence", "Everything works.")
         self.assertEqual(await self.text("#trouble"), "")
+
+    async def test_server_that_hangs(self) -> None:
+        self.addCleanup(self.local.signal, signal.SIGCONT)
+        self.local.signal(signal.SIGSTOP)
+        await self.sees("#sentence", "The server of this page does not answer.")
+        self.local.signal(signal.SIGCONT)
+        await self.sees("#sentence", "Everything works.")
 
     async def test_key_browser(self) -> None:
         """It turns pages and fits a phone. Keys and values stay text, and out of recordings."""

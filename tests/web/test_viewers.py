@@ -49,7 +49,8 @@ class ViewersTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.facts: list[dict[str, Any]] = [{"t": 0, "members": ["node-1"]}]
         self.watched: list[bool] = []
-        self.viewers = Viewers(lambda: self.facts, self.watched.append)
+        self.clock = Clock()
+        self.viewers = Viewers(self.clock, lambda: self.facts, self.watched.append)
         self.site = site_of(self.viewers)
 
     def open(self) -> Page:
@@ -64,6 +65,17 @@ class ViewersTests(SynchronousTestCase):
         self.assertEqual(received(page), [[{"t": 1}, {"t": 2}]])
         self.viewers.send([])
         self.assertEqual(received(page), [])
+
+    def test_heartbeat(self) -> None:
+        """A page that reads gets one each second. It ends with the last page."""
+        page, full = self.open(), self.open()
+        full.transport.producer.pauseProducing()
+        self.clock.pump([1, 1])
+        full.transport.producer.resumeProducing()
+        self.assertEqual((received(page), received(full)), ([self.facts, [], []], [self.facts]))
+        page.close()
+        full.close()
+        self.assertEqual(self.clock.getDelayedCalls(), [])
 
     def test_first_and_last(self) -> None:
         """The first page starts the work behind it, and the last one ends it."""

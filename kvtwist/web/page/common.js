@@ -16,6 +16,17 @@ async function post(path, fields, signal) {
   }
 }
 
+const DOUBLE_CLICK_MS = 500;
+let actedAt = -Infinity;
+
+/* The handler of a button that changes something. It ignores the second click of a double click: by then,
+   another button can be under the pointer. A hand that slips makes two single clicks, so the time counts too. */
+const onSingleClick = action => ({ detail: clicks, timeStamp }) => {
+  if (clicks > 1 || (clicks === 1 && timeStamp - actedAt < DOUBLE_CLICK_MS)) return;
+  actedAt = timeStamp;
+  action();
+};
+
 byId("theme").onclick = () => {
   const root = document.documentElement;
   const now = root.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");

@@ -7,6 +7,8 @@ const REMEMBERED_ROWS = 200_000; // changes of partitions: some 100 MB
 const HEADLINE_SECONDS = 0.8;
 const VOTE_SECONDS = 0.9;
 const RETRY_MS = 1000;
+const SILENT_SECONDS = 3; // The server sends something each second.
+const STALLED_MS = 30_000; // Longer, because a large message may be on its way.
 const WAITING = ["info", "Waiting for the cluster.", "This page connects by itself."];
 const TICK_MS = 50;
 
@@ -31,8 +33,11 @@ let way = null; // The key that is followed.
 let stream = null;
 let clockOffset = null; // The server's time minus ours, in seconds; null without a connection.
 let lostAt = 0;
+let heardAt = 0;
+let stallTimer = null;
 
 const seconds = () => performance.now() / 1000;
+const isSilent = () => seconds() - heardAt > SILENT_SECONDS;
 
 /* -- Time ------------------------------------------------------------------------------------------------ */
 
@@ -72,7 +77,9 @@ let tickedAt = seconds();
 function tick() {
   const passed = Math.min(0.25, seconds() - tickedAt);
   tickedAt = seconds();
-  if (clockOffset !== null) timeline.end = Math.max(timeline.end, tickedAt + clockOffset);
+  if (clockOffset !== null) {
+    timeline.end = isSilent() ? heardAt + clockOffset : Math.max(timeline.end, tickedAt + clockOffset);
+  }
   if (isLive) forget();
 
   if (followsNow) {
@@ -120,7 +127,8 @@ function showIfChanged() {
 }
 
 function headline() {
-  if (followsNow && clockOffset === null && seconds() - lostAt > HEADLINE_SECONDS) return withoutServer();
+  const isLost = clockOffset === null && seconds() - lostAt > HEADLINE_SECONDS;
+  if (followsNow && (isLost || isSilent())) return withoutServer();
   const lasting = HEADLINE_SECONDS * (followsNow ? 1 : speed);
   return timeline.summary(time, isPlaying ? lasting : 0) ?? WAITING;
 }
@@ -130,7 +138,7 @@ function withoutServer() {
   if (!members) return WAITING;
   const other = from && members.find(name => name !== from && !isAway(nodes[name]?.[0]));
   const help = other ? `Open the page of another node, for example ${other}.` : "It connects again by itself.";
-  const lost = from ? `This page came from ${from}, which does not answer.` : "This page has lost its server.";
+  const lost = from ? `This page came from ${from}, which does not answer.` : "The server of this page does not answer.";
   return ["bad", lost, `It shows the cluster at ${clock(timeline.end)}. ${help}`];
 }
 
@@ -208,13 +216,22 @@ function connect() {
   if (stream || document.hidden) return;
   stream = new EventSource("events");
   stream.onmessage = event => receive(JSON.parse(event.data));
-  stream.onerror = () => {
-    disconnect();
-    setTimeout(connect, RETRY_MS);
-  };
+  stream.onerror = reconnect;
+  expectMessage();
+}
+
+function reconnect() {
+  disconnect();
+  setTimeout(connect, RETRY_MS);
+}
+
+function expectMessage() {
+  clearTimeout(stallTimer);
+  stallTimer = setTimeout(reconnect, STALLED_MS);
 }
 
 function disconnect() {
+  clearTimeout(stallTimer);
   stream?.close();
   stream = null;
   if (clockOffset !== null) lostAt = seconds();
@@ -222,9 +239,12 @@ function disconnect() {
 }
 
 function receive(messages) {
+  heardAt = seconds();
+  expectMessage();
+  if (!messages.length) return; // a heartbeat
   if (clockOffset === null) beginStream(messages[0]);
   for (const message of messages) timeline.add(message);
-  clockOffset = Math.max(clockOffset ?? -Infinity, messages.at(-1).t - seconds());
+  clockOffset = Math.max(clockOffset ?? -Infinity, messages.at(-1).t - heardAt);
 }
 
 /* A new stream begins with all facts and the whole story. After a restart of the server, its times and
@@ -285,7 +305,7 @@ byId("save-file").onclick = () => {
   save();
 };
 
-byId("add-node").onclick = () => act("add", "");
+byId("add-node").onclick = onSingleClick(() => act("add", ""));
 
 byId("hide-tips").onclick = () => {
   tried.add("hide");

@@ -132,7 +132,7 @@ function drawNodes({ members, nodes, copies, partitions, details }, can, onAct) 
       element("p", workOf(node, copies)),
       details?.[name] && element("p", { class: "details" }, detailsOf(details[name], state).map(line => element("span", line))),
       buttons.length > 0 && element("div", { class: "buttons" }, buttons.map(each =>
-        element("button", { onclick: () => onAct(each, name) }, capitalized(each), spoken(` ${name}`)))));
+        element("button", { key: each, onclick: onSingleClick(() => onAct(each, name)) }, capitalized(each), spoken(` ${name}`)))));
   }));
 }
 

@@ -78,7 +78,7 @@ const JOB_TITLES = ["Job", "State", "Time", "Attempts", "Value", "Worker", "Last
 function linesOfJob(job, now, isOpen, change) {
   const { exact_id, state, error, worker, progress, traceback } = job;
   const event = { running: "started", dead: "failed" }[state] ?? "due";
-  const button = (what, text) => element("button", { class: what, onclick: () => change(what, job) }, text);
+  const button = (what, text) => element("button", { key: what, class: what, onclick: onSingleClick(() => change(what, job)) }, text);
   return [
     element("tr", { key: `job ${exact_id}`, class: state },
       element("th", { scope: "row", class: "data" }, folded(job.id)),
