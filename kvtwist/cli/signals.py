@@ -91,13 +91,21 @@ def is_interrupted() -> bool:
     return bool(Interruption.latest and Interruption.latest.number)
 
 
-def pass_on(send: Callable[[int], object], at_ctrl_c: Callable[[], object] = lambda: None) -> None:
+def pass_on(
+    send: Callable[[int], object],
+    at_ctrl_c: Callable[[], object] = lambda: None,
+    at_stop: Callable[[], object] = lambda: None,
+) -> None:
     """Call *send* with the number of each signal, for another process that this one has started.
 
     Both get the Ctrl-C of their terminal, so *at_ctrl_c* is called for it instead.
+
+    :param at_stop: also called at SIGINT and SIGTERM. SIGHUP only tells a server to reload.
     """
 
     def handle(number: int, _: FrameType | None) -> None:
+        if number in _SIGNALS:
+            at_stop()
         if number != signal.SIGINT or not _is_in_foreground():
             send(number)
         else:

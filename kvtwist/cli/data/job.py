@@ -93,9 +93,12 @@ class Job:
         """Like `send_signal`, for the signal that the terminal has sent already."""
         self._send("interrupted")
 
-    async def finish(self) -> Ending:
-        """Forward signals, `wait` on a thread, and `close`."""
-        pass_on(self.send_signal, self.note_ctrl_c)
+    async def finish(self, at_stop: Callable[[], object] = lambda: None) -> Ending:
+        """Forward signals, `wait` on a thread, and `close`.
+
+        :param at_stop: called by the handler of SIGINT and SIGTERM.
+        """
+        pass_on(self.send_signal, self.note_ctrl_c, at_stop)
         try:
             return await threads.deferToThread(self.wait)
         finally:

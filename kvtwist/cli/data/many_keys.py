@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import AsyncIterator
-from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
+from kvtwist.cli.data.command import data_command, version_fields
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import FILE_NAME, DataCommand, Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.progress import ProgressLine
-from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, counted, field_of, json_of
 from kvtwist.core.text import excerpt
-from kvtwist.errors import ConfigurationError, Unavailable
+from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvtwist.client import Change, Client
+    from kvtwist.client import Client
 
 AT_ONCE: Final = 1000
 """So many keys are written together."""
@@ -234,69 +231,6 @@ def export_command(
 
         backup = BackupExport(Path(file), prefix, digest, helper_keys, expired, meta_prefix)
         invocation.run_offline(backup.run)
-
-
-@data_command()
-@click.argument("key", required=False, callback=key_unless_prefix)
-@click.option("--prefix", is_eager=True, help="Watch all keys with this prefix.")
-@click.option(
-    "--for", "seconds", type=TIME_TO_LIVE, metavar="TIME", help="Exit with 0 after this time."
-)
-@helper_keys_option
-@json_too
-async def watch(
-    client: Client,
-    printer: Printer,
-    key: bytes | None = None,
-    prefix: str | None = None,
-    seconds: float | None = None,
-    no_helper_keys: bool = False,
-) -> int:
-    """Print each change of KEY, until Ctrl-C.
-
-    A line has what happened, the key and the new value, with tabs between them. What happened is
-    "put", "deleted" or "expired". If a value is overwritten within moments, only the last one may
-    be printed. Keys and values are escaped as by `kvcli scan`.
-    """
-    from twisted.internet import defer
-
-    from kvtwist.cli.run import running_reactor
-
-    watched = os.fsencode(prefix or "") if key is None else key
-    if watched.endswith(b"*"):
-        printer.error(
-            "warning: the * is taken literally: to watch many keys, use --prefix without it"
-        )
-    changes = client.watch(watched, helper_keys=not no_helper_keys)
-    async with aclosing(changes):
-        printing = defer.Deferred.fromCoroutine(_print_changes(changes, printer, key))
-        if seconds is not None:
-            printing.addTimeout(seconds, running_reactor())
-        try:
-            await printing
-        except defer.TimeoutError:
-            if changes.cursor is None:
-                raise Unavailable(
-                    f"the watch has not reached the cluster in {seconds:g} s"
-                ) from None
-    return EXIT_OK
-
-
-async def _print_changes(
-    changes: AsyncIterator[Change], printer: Printer, key: bytes | None
-) -> None:
-    async for change in changes:
-        if key is not None and change.key != key:
-            continue  # its key only begins with KEY
-        has_value = change.kind == "put"
-        if printer.as_json:
-            value = json_of("value", change.value) if has_value else {}
-            what = {"change": change.kind, **json_of("key", change.key), **value}
-            printer.object({**what, "version": change.version})
-        else:
-            value_too = [field_of(change.value)] if has_value else []
-            printer.line("\t".join([change.kind, field_of(change.key), *value_too]))
-        printer.flush()  # a signal ends the process, and would lose the line
 
 
 async def delete_all(

@@ -53,11 +53,15 @@ async def register(
 
     COMMAND starts when KEY is written, so it waits for a quorum, and for another process that has
     KEY. If no node answers at the start, it waits only with --wait. Signals are forwarded. KEY is
-    deleted when COMMAND and its child processes have exited.
+    deleted when COMMAND and its child processes have exited, or at once at SIGTERM and SIGINT, so
+    that a server gets no new requests while it shuts down. It stays at SIGHUP.
 
     An outage does not end COMMAND, and KEY comes back after it. If kvcli is killed, COMMAND is
     ended, and KEY expires.
     """
+    from twisted.internet import reactor
+    from twisted.internet.defer import Deferred
+
     from kvtwist.cli.data.job import Job, end_like
 
     # click drops the dashes. Before an argument that looks like an option, they are needed.
@@ -70,6 +74,20 @@ async def register(
         wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:
         raise ConfigurationError(str(error)) from error
+    stopping: Deferred[None] = Deferred()
+
+    def stop() -> None:
+        if not stopping.called:
+            stopping.callback(None)
+
+    async def run() -> int:
+        try:
+            job = Job(command, os.environ, lambda: inf, inf)
+            return (await job.finish(lambda: reactor.callFromThread(stop))).status
+        finally:
+            stop()
+
     async with wanted:
-        ending = await Job(command, os.environ, lambda: inf, inf).finish()
-    return end_like(ending.status)
+        running = Deferred.fromCoroutine(run())
+        await stopping
+    return end_like(await running)

@@ -6,15 +6,18 @@ import json
 from functools import partial
 from typing import Any
 
+from twisted import internet
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.cli.data import live_export, many_keys
 from kvtwist.cli.data import one_key as data
+from kvtwist.cli.data.watch import watch
 from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError, TooLarge
 from kvtwist.kv import kv as client_module
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console
+from tests.cluster import CLIENT_IP
 
 
 class ManyKeysTests(CommandTestCase):
@@ -53,10 +56,9 @@ class ManyKeysTests(CommandTestCase):
 
     def watched(self, *arguments: Any, as_json: bool = False) -> str:
         """What ``kvcli watch`` prints while keys change."""
+        self.patch(internet, "reactor", self.cluster.network.host(CLIENT_IP))
         console = Console(self)
-        watching = Deferred.fromCoroutine(
-            many_keys.watch(self.client, Printer(as_json), *arguments)
-        )
+        watching = Deferred.fromCoroutine(watch(self.client, Printer(as_json), *arguments))
         self.cluster.run(0.5)
         for key, value in (("a:1", "new\n"), ("a:12", "other"), ("b", b"\xfe")):
             self.result_of(self.client.put(key, value))
