@@ -1,7 +1,6 @@
 """Names the cluster and the amount before a command destroys data, and asks the person.
 
-Nothing shows whether a person is at a terminal. So a command that scripts may run without
-``--yes`` goes ahead after a countdown (`kvtwist.cli.countdown`), except in ``kvcli shell``.
+Only a yes is a yes: a question waits for its answer, and reads none from a pipe or a file.
 """
 
 from __future__ import annotations
@@ -15,10 +14,9 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 import click
 
-from kvtwist.cli.countdown import CTRL_D, keys_within_countdown
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND
-from kvtwist.cli.keyboard import has_keyboard
-from kvtwist.cli.show import Printer, harmless
+from kvtwist.cli.keyboard import STDIN
+from kvtwist.cli.show import harmless
 from kvtwist.errors import KvtwistError
 
 if TYPE_CHECKING:
@@ -26,8 +24,6 @@ if TYPE_CHECKING:
     from kvtwist.cli.group import Invocation
     from kvtwist.client import Client
 
-SHELL_VARIABLE: Final = "_KVCLI_SHELL_PID"
-"""``kvcli shell`` sets it to its process id, if it reads from a terminal."""
 CONFIRM_VARIABLE: Final = "KVTWIST_CONFIRM"
 POLL_SECONDS: Final = 0.1
 """Python handles a signal that arrives just before a system call only when that call returns."""
@@ -43,39 +39,31 @@ yes_option = click.option(
     is_flag=True,
     expose_value=False,
     callback=lambda context, _, given: context.meta.update({__name__: given}),
-    help="On a terminal, do not ask before data is destroyed.",
+    help="Do not ask before data is destroyed.",
 )
 
 
-def is_wanted(always_waits: bool = False) -> bool:
-    """Return whether there is a terminal for a question or a notice, and neither is turned off.
+def is_waived() -> bool:
+    """Whether ``--yes`` or `CONFIRM_VARIABLE` has turned the question off."""
+    return _mode() == "never" or _has_yes()
 
-    :param always_waits: the question has no countdown, and `CONFIRM_VARIABLE` does not apply.
+
+def confirm(action: str) -> None:
+    """Exit with 1 unless the person agrees to *action*, such as ``delete 3 keys in ...``.
+
+    :raises click.ClickException: when nobody can be asked.
     """
-    context = click.get_current_context(silent=True)
-    if context is None:
-        return False
-    mode = _mode(always_waits)
-    if mode == "never" or context.meta.get(__name__) or not _is_terminal(sys.stdin):
-        return False
-    # A script that captures both streams expects no question.
-    return (
-        mode == "wait" or _is_terminal(sys.stderr) or (_is_terminal(sys.stdout) and has_keyboard())
-    )
-
-
-def _is_terminal(stream: TextIO | None) -> bool:
-    return stream is not None and stream.isatty()
-
-
-def confirm(action: str, always_waits: bool = False) -> None:
-    """Exit with 1 if the person objects to *action*, such as ``delete 3 keys in ...``."""
-    question = harmless(f"{action[0].upper()}{action[1:]}?")
-    has_countdown = _mode(always_waits) != "wait"
-    if has_countdown and not has_keyboard():
-        Printer(False).error(f"about to {action}")
-    elif not _ask(question, has_countdown):
+    _demand_terminal(action)
+    if not _ask(harmless(f"{action[0].upper()}{action[1:]}?")):
         sys.exit(EXIT_NOT_FOUND)
+
+
+def confirm_deletion(invocation: Invocation, verb: str, amount: Amount) -> None:
+    """Count and `confirm`, for a command that does nothing but destroy. Only ``--yes`` waives
+    that."""
+    if not _has_yes():
+        _demand_terminal(f"{verb} all that matches")
+        _confirm_amount(invocation, verb, amount)
 
 
 def confirm_in_cluster(
@@ -83,12 +71,21 @@ def confirm_in_cluster(
     verb: str,
     amount: Amount,
     *,
-    always_waits: bool = False,
+    needs_yes: bool = False,
     extent: Extent | None = None,
 ) -> None:
-    """Count and `confirm`, if that `is_wanted`. Exits as the command would without a cluster."""
-    if not is_wanted(always_waits):
-        return
+    """Count and `confirm`, unless that `is_waived`.
+
+    :param needs_yes: otherwise the command goes ahead if it runs unattended.
+    """
+    if not is_waived() and (needs_yes or _is_attended()):
+        _confirm_amount(invocation, verb, amount, extent)
+
+
+def _confirm_amount(
+    invocation: Invocation, verb: str, amount: Amount, extent: Extent | None = None
+) -> None:
+    """Exits as the command would without a cluster."""
     from kvtwist.cli.run import report
 
     async def describe(client: Client) -> str | None:
@@ -104,35 +101,52 @@ def confirm_in_cluster(
     except KvtwistError as error:
         sys.exit(report(error, invocation.printer, extent))
     if action:
-        confirm(action, always_waits)
+        confirm(action)
 
 
-def _mode(always_waits: bool) -> str:
-    """Return ``never``, ``wait``, or an empty string for the countdown."""
-    chosen = "wait" if always_waits else os.environ.get(CONFIRM_VARIABLE, "")
+def _has_yes() -> bool:
+    return bool(click.get_current_context().meta.get(__name__))
+
+
+def _mode() -> str:
+    chosen = os.environ.get(CONFIRM_VARIABLE, "")
     if chosen not in ("never", "wait", ""):
-        raise click.UsageError(f"{CONFIRM_VARIABLE} must be never, wait or empty, not {chosen!r}")
-    is_in_shell = os.environ.get(SHELL_VARIABLE) in (str(os.getpid()), str(os.getppid()))
-    return chosen or ("wait" if is_in_shell else "")
+        raise click.UsageError(f"{CONFIRM_VARIABLE} must be never, wait or empty")
+    return chosen
 
 
-def _ask(question: str, has_countdown: bool) -> bool:
-    """Return whether the answer is yes, or the countdown ends without a key."""
+def _demand_terminal(action: str) -> None:
+    if not _can_ask():
+        message = f"this would {action}, and no terminal can confirm that: add --yes"
+        raise click.ClickException(harmless(message))
+
+
+def _can_ask() -> bool:
+    """A background job cannot: it would be stopped at its first read from the terminal."""
+    if not _is_terminal(sys.stdin):
+        return False
+    if sys.platform != "win32":
+        with suppress(OSError):  # only the controlling terminal stops jobs
+            return os.tcgetpgrp(STDIN) == os.getpgrp()
+    return True
+
+
+def _is_attended() -> bool:
+    """A script that captures both output streams expects no question."""
+    if _mode() == "wait":
+        return _is_terminal(sys.stdin)
+    return _can_ask() and (_is_terminal(sys.stdout) or _is_terminal(sys.stderr))
+
+
+def _is_terminal(stream: TextIO | None) -> bool:
+    return stream is not None and stream.isatty()
+
+
+def _ask(question: str) -> bool:
     if _IS_WINDOWS:
         return click.confirm(question, err=True)
-    prompt = f"{question} [y/N]: "
-    if has_countdown:
-        keys = keys_within_countdown(prompt, _show)
-        if keys is None:
-            _show(f"no answer, going ahead (--yes or {CONFIRM_VARIABLE}=never skips this wait)\n")
-            return True
-        if keys.endswith(CTRL_D):
-            return False
-        if keys.endswith(b"\n") and (answer := _ANSWERS.get(keys.strip().lower())) is not None:
-            _show("yes\n" if answer else "no\n")
-            return answer
     while True:
-        _show(prompt)
+        _show(f"{question} [y/N]: ")
         line = _read_line()
         if not line.endswith(b"\n"):  # Ctrl-D
             _show("\n")
@@ -154,7 +168,6 @@ def _show(text: str) -> None:
 
 def _read_line() -> bytes:
     try:
-        os.read(sys.stdin.fileno(), 0)  # stops a background job, so that its shell reports it
         while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
             pass
         return sys.stdin.buffer.readline()

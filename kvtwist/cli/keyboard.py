@@ -32,14 +32,12 @@ if sys.platform != "win32":
     import tty
 
     @contextmanager
-    def single_keys(can_suspend: bool = True) -> Generator[Callable[[], int]]:
+    def single_keys() -> Generator[Callable[[], int]]:
         """Yield a function that counts the unread bytes, without waiting for the end of a line.
 
         That function turns off line editing and echo whenever it finds them on, as after ``fg``.
         They are restored at the end, also if a signal ends the process. If another program has
         turned them off, restoring them is left to that program.
-
-        :param can_suspend: if not, Ctrl-Z is a key like any other.
         """
         original: list[Any] = []
 
@@ -48,7 +46,7 @@ if sys.platform != "win32":
                 if has_keyboard():
                     if (mode := termios.tcgetattr(STDIN))[tty.LFLAG] & termios.ICANON:
                         original[:] = mode
-                        termios.tcsetattr(STDIN, termios.TCSANOW, _unbuffered(mode, can_suspend))
+                        termios.tcsetattr(STDIN, termios.TCSANOW, _unbuffered(mode))
                     count = fcntl.ioctl(STDIN, termios.FIONREAD, bytes(4))
                     return int.from_bytes(count, sys.byteorder)
             return 0
@@ -69,11 +67,9 @@ if sys.platform != "win32":
             stack.callback(restore)
             yield unread_bytes
 
-    def _unbuffered(mode: list[Any], can_suspend: bool) -> list[Any]:
+    def _unbuffered(mode: list[Any]) -> list[Any]:
         changed = [*mode]
         changed[tty.LFLAG] &= ~(termios.ICANON | termios.ECHO)
         special = changed[tty.CC] = [*mode[tty.CC]]
         special[termios.VMIN], special[termios.VTIME] = 1, 0
-        if not can_suspend:
-            special[termios.VSUSP] = os.fpathconf(STDIN, "PC_VDISABLE")
         return changed

@@ -29,7 +29,6 @@ import click
 from click.shell_completion import ShellComplete
 
 from kvtwist import software
-from kvtwist.cli.confirmation import SHELL_VARIABLE
 from kvtwist.cli.exit_codes import (
     EXIT_BROKEN_PIPE,
     EXIT_NOT_FOUND,
@@ -91,7 +90,6 @@ def shell(context: click.Context, line_bytes_max: int) -> None:
         if not stdin.isatty():
             source = Source(stdin.buffer, line_bytes_max)
             sys.exit(this_shell.carry_out_file(source, at_end=hold_signals))
-        os.environ[SHELL_VARIABLE] = str(os.getpid())
         this_shell.converse()
     except KvtwistError as error:
         sys.exit(report(error, invocation.printer))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import select
 import shutil
 import sys
-import unicodedata
 from collections.abc import Sequence
 from itertools import pairwise
 from textwrap import wrap
@@ -33,23 +33,17 @@ class Printer:
         node."""
         _print(text.replace("\n", r"\n"), sys.stdout)
 
-    def value(self, key: bytes, value: bytes) -> None:
-        """Print a value and a line end. A file or a pipe gets it unchanged, or there is a warning.
+    def value(self, value: bytes, ends_line: bool = False) -> None:
+        """Print a value. A terminal gets escapes, and anything else the exact bytes.
 
-        A pipe may end at a terminal, so control characters are escaped there, too.
+        :param ends_line: whether a line end follows any value. Otherwise it follows only text.
         """
-        lines = value.replace(b"\r\n", b"\n")
         if sys.stdout.isatty():
             _print(text_of(value), sys.stdout)
-        elif text_of(lines).encode() == lines:
-            sys.stdout.flush()
-            self.raw(value + os.linesep.encode())
-        else:
-            _print(text_of(value), sys.stdout)
-            self.error(
-                f"warning: {text_of(key)}: the value is printed with escapes; "
-                "get --raw and --json are exact"
-            )
+            return
+        sys.stdout.flush()
+        sys.stdout.buffer.write(value)
+        self.raw(os.linesep.encode() if ends_line or _is_text(value) else b"")
 
     def object(self, fields: dict[str, Any]) -> None:
         """Print one JSON object on one line."""
@@ -117,22 +111,19 @@ _FIELD_ESCAPES: Final = {ord("\\"): r"\\", ord("\t"): r"\t", ord("\n"): r"\n"} |
 def harmless(text: str) -> str:
     """Replace characters by escapes if they could drive a terminal, or show other letters in a
     false order. Line ends and tabs stay."""
-    if text.isprintable():
-        return text
-    return "".join(
-        letter.encode("unicode_escape").decode() if _is_harmful(letter) else letter
-        for letter in text
-    )
+    return _HARMFUL.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
 
 
-def _is_harmful(letter: str) -> bool:
-    if unicodedata.category(letter) == "Cc":
-        return letter not in "\n\t"
-    return unicodedata.bidirectional(letter) in _REORDERING
+_HARMFUL: Final = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]+")
+"""Control characters, and those that change the direction of the text after them."""
 
 
-_REORDERING = frozenset(("LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"))
-"""The classes of the characters that change the direction of the text after them."""
+def _is_text(data: bytes) -> bool:
+    """Whether *data* is UTF-8 that needs no escapes. Its lines may end with CRLF."""
+    try:
+        return not _HARMFUL.search(data.replace(b"\r\n", b"\n").decode())
+    except UnicodeDecodeError:
+        return False
 
 
 def json_of(name: str, data: bytes) -> dict[str, str]:

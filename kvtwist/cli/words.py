@@ -14,6 +14,8 @@ from typing import Final
 
 from kvtwist.cli.source import Source, bad_input
 
+WORDS_MAX: Final = 10_000
+"""In one command. A long line of short words would need many times its size in memory."""
 _PIECE: Final = re.compile(r"""([ \t\r\n]+)|([^ \t\r\n'"\\]+)|\\(\r\n|.|\Z)|(['"])""", re.DOTALL)
 _QUOTED: Final = {
     "'": re.compile(r"[^']*+"),
@@ -29,7 +31,8 @@ def split_command(line: str, next_line: Callable[[], str] = str) -> list[str]:
 
     :param next_line: called while a quote is open, or after a backslash at the end of a line.
         Returns ``""`` at the end of the input.
-    :raises ValueError: when a quote is not closed, or a word would lose characters.
+    :raises ValueError: when a quote is not closed, a word would lose characters, or there are too
+        many words.
     """
     if line.lstrip()[:1] in ("", "#"):
         return []
@@ -37,11 +40,8 @@ def split_command(line: str, next_line: Callable[[], str] = str) -> list[str]:
     pieces: list[str] = []
     at = 0
     while True:
-        if not pieces and _BARE_JSON.match(line, at):
-            raise ValueError(
-                f"word {len(words) + 1} would lose its quotes, as in a shell: "
-                "put JSON in single quotes"
-            )
+        if not pieces:
+            _check_word_start(line, at, len(words) + 1)
         found = _PIECE.match(line, at)
         space, plain, escaped, quote = found.groups() if found else (" ", None, None, None)
         if space and pieces:
@@ -51,23 +51,31 @@ def split_command(line: str, next_line: Callable[[], str] = str) -> list[str]:
             has_program = [word.lower() for word in words[:1]] == ["kvcli"]
             return words[has_program:]
         at = found.end()
-        if plain:
-            pieces.append(plain)
-        elif quote:
-            if _is_open_apostrophe(line, at):
-                raise ValueError("no closing quotation mark (write an apostrophe as \\')")
+        if quote:
             line, at = _read_quoted(quote, line, at, pieces, next_line)
         elif escaped in ("", "\n", "\r\n"):
             line, at = next_line(), 0
             if not line:
                 raise ValueError("the input ends after a backslash")
-        elif escaped:
-            if escaped.isalnum():
-                raise ValueError(
-                    f"word {len(words) + 1} would lose a backslash, as in a shell: "
-                    "put it in single quotes"
-                )
-            pieces.append(escaped)
+        elif not space:
+            pieces.append(plain or _unescaped(escaped or "", len(words) + 1))
+
+
+def _check_word_start(line: str, at: int, number: int) -> None:
+    if number > WORDS_MAX:
+        raise ValueError(f"{WORDS_MAX:,} words are too many: quote a value that has spaces")
+    if _BARE_JSON.match(line, at):
+        raise ValueError(
+            f"word {number} would lose its quotes, as in a shell: put JSON in single quotes"
+        )
+
+
+def _unescaped(letter: str, number: int) -> str:
+    if letter.isalnum():
+        raise ValueError(
+            f"word {number} would lose a backslash, as in a shell: put it in single quotes"
+        )
+    return letter
 
 
 def _is_open_apostrophe(line: str, at: int) -> bool:
@@ -84,6 +92,8 @@ def _read_quoted(
     quote: str, line: str, at: int, pieces: list[str], next_line: Callable[[], str]
 ) -> tuple[str, int]:
     """Add the text up to the closing *quote* to *pieces*. Returns the line and index after it."""
+    if _is_open_apostrophe(line, at):
+        raise ValueError("no closing quotation mark (write an apostrophe as \\')")
     while line:
         found = _QUOTED[quote].match(line, at)
         assert found is not None

@@ -36,7 +36,6 @@ from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
 
 PEERS = "10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001"
-ESCAPED = "kvcli: warning: k: the value is printed with escapes; get --raw and --json are exact\n"
 
 Command = Callable[..., Coroutine[Any, Any, int]]
 
@@ -182,32 +181,38 @@ class DataTests(CommandTestCase):
         self.assertEqual(self.said(data.get, b"k", False)["value"], "")
 
     def test_binary_value(self) -> None:
-        """A binary value is shown with escapes. ``--raw`` and ``--json`` return its exact bytes."""
+        """``--raw`` and ``--json`` return the exact bytes."""
         value = b"\x00\xff\x1b[2J\r\n"
         self.run_command(data.put, b"k", value)
-        _, console = self.run_command(data.get, b"k", False)
-        self.assert_printed(console, "\\x00\\xff\\x1b[2J\\r\\n\n", ESCAPED)
         _, console = self.run_command(data.get, b"k", True)
         self.assertEqual((console.raw, console.err), (value, ""))
         said = self.said(data.get, b"k", False)
         self.assertEqual(base64.b64decode(said["value_base64"]), value)
         self.assertNotIn("value", said)
 
-    def test_hostile_value(self) -> None:
-        """Control characters in a value do not reach the terminal."""
-        self.run_command(data.put, b"k", b"\x1b]0;owned\x07")
-        _, console = self.run_command(data.get, b"k", False)
-        self.assert_printed(console, "\\x1b]0;owned\\x07\n", ESCAPED)
+    def test_a_file_gets_the_exact_bytes(self) -> None:
+        """Nothing is added to a value that is no plain text."""
+        for value in (
+            bytes(range(256)),
+            "Gr\u00fc\u00dfe\nline two\n".encode("latin-1"),
+            b"valid UTF-8\0\0",
+            b"\x1b[31mred\x1b[0m",
+            "a\u202eb".encode(),
+            b"a\rb",
+        ):
+            self.run_command(data.put, b"k", value)
+            code, console = self.run_command(data.get, b"k", False)
+            self.assertEqual((code, console.raw, console.err), (0, value, ""))
 
     def test_line_ends(self) -> None:
-        """A file gets them unchanged. A terminal shows escapes, which need no warning."""
+        """A file gets them unchanged. A terminal shows escapes."""
         value = "a=\u00e9\r\nb=C:\\r\r\n".encode()
         self.run_command(data.put, b"k", value)
         _, console = self.run_command(data.get, b"k", False)
         self.assertEqual((console.raw, console.err), (value + b"\n", ""))
         console = Console(self)
         self.patch(sys.stdout, "isatty", lambda: True)
-        Printer(False).value(b"k", b"\x1b\r\n")
+        Printer(False).value(b"\x1b\r\n")
         self.assert_printed(console, "\\x1b\\r\n\n")
 
     def test_binary_key(self) -> None:
@@ -366,6 +371,12 @@ class BatchTests(CommandTestCase):
                 {"key": "k", "version": 0},
             ],
         )
+
+    def test_binary_values(self) -> None:
+        """The bytes are exact, and a line end keeps the results apart."""
+        self.result_of(self.client.put("k", b"\xff\0"))
+        _, console = self.run_batch("get k\nget k")
+        self.assertEqual((console.raw, console.err), (b"\xff\0\n" * 2, ""))
 
     def test_unusual_values(self) -> None:
         """A value keeps a # and all separators but the line end."""

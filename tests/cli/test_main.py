@@ -192,6 +192,7 @@ SAYING = {
 }
 
 
+ONE_KEY = b'{"key": "k", "value": "v"}\n'
 NODE_1 = ("--insecure", "--peers=10.0.0.1:8001")
 
 
@@ -397,7 +398,7 @@ class UsageTests(CommandLineTestCase):
         """An additional argument is an error, so no value is stored in part."""
         for name, arguments in COMPLETE.items():
             if name not in TAKES_NAMES:
-                says = "'[N]'" if name == "incr" else "1 extra argument"
+                says = {"incr": "'[N]'", "import": "more"}.get(name, "1 extra argument")
                 self.assert_usage_error(*name.split(), *arguments, "more", says=says)
 
     def test_settings_of_a_local_cluster(self) -> None:
@@ -451,7 +452,7 @@ class UsageTests(CommandLineTestCase):
         """Ports over 65535 are refused before any node starts."""
         self.assert_usage_error("local", "0", says="not in the range")
         self.assert_usage_error("local", "65", says="not in the range")
-        self.assert_usage_error("local", "x", says="x")
+        self.assert_usage_error("local", "x", says="not a valid integer")
         self.assert_usage_error("local", "--port=0", says="--port")
         self.assert_usage_error("local", "--port=65536", says="--port")
         self.assert_usage_error("local", "3", "--port=65534", says="65534")
@@ -465,7 +466,7 @@ class PassedOnTests(CommandLineTestCase):
         sessions: list[Invocation] = []
         self.patch(Invocation, "run", lambda session, *_, **__: sessions.append(session))
         environ = {} if peers is None else {"KVTWIST_PEERS": peers}
-        self.assertEqual(self.kvcli(*arguments, environ=environ), (0, "", ""))
+        self.assertEqual(self.kvcli(*arguments, stdin=ONE_KEY, environ=environ), (0, "", ""))
         (session,) = sessions
         return session
 

@@ -183,7 +183,8 @@ class ConversationTests(ShellCase):
 
     def test_question(self) -> None:
         """Before it deletes many keys, it asks. Ctrl-C means no."""
-        self.patch(sys, "stdin", mock.Mock(isatty=lambda: True))
+        self.patch(sys, "stdin", None)
+        self.patch(confirmation, "_can_ask", lambda: True)
         confirm = mock.Mock(side_effect=[KeyboardInterrupt, False, True])
         self.patch(confirmation, "_ask", confirm)
         delete = "delete --prefix a:"
@@ -203,7 +204,7 @@ class ConversationTests(ShellCase):
             "du",
             "export",
             "delete --dry-run --prefix",
-            "delete --prefix",
+            "delete --yes --prefix",
         ):
             self.assertIn("not a pattern", self.type(f"{command} b*").err, command)
             self.assertEqual(self.type(f"{command} a*", f"{command} b").err, "", command)

@@ -66,6 +66,14 @@ class TextOfTests(SynchronousTestCase):
         self.assertEqual(text_of("a\u202ecba\u2066".encode()), r"a\u202ecba\u2066")
         self.assertEqual(text_of("\u05e9\u05dc\u05d5\u05dd".encode()), "\u05e9\u05dc\u05d5\u05dd")
 
+    def test_all_characters(self) -> None:
+        """Exactly the control characters and those that reorder text are escaped."""
+        reordering = ("LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI")
+        for letter in {*map(chr, range(0xD800))} - {"\n", "\t"}:
+            kinds = {unicodedata.category(letter), unicodedata.bidirectional(letter)}
+            is_harmful = not kinds.isdisjoint(("Cc", *reordering))
+            self.assertEqual(text_of(letter.encode()) != letter, is_harmful, letter)
+
     @settings(deadline=None)
     @given(st.one_of(st.binary(), st.text().map(str.encode)))
     def test_anything(self, data: bytes) -> None:
@@ -118,7 +126,7 @@ class PrinterTests(SynchronousTestCase):
         """A line end in a node's name does not begin a line, but a value can have several lines."""
         console = Console(self)
         Printer(as_json=False).line("node-1\nnode-2")
-        Printer(as_json=False).value(b"k", b"one\ntwo")
+        Printer(as_json=False).value(b"one\ntwo")
         self.assertEqual(console.out, "node-1\\nnode-2\none\ntwo\n")
 
     def test_object(self) -> None:

@@ -82,5 +82,7 @@ class CommandTests(ClusterCommandTestCase):
         client, wait = self.cluster.client(), self.cluster.network.result_of
         wait(client.queue("q").put(""))
         count = wait(client.count("q:"))
-        self.assertEqual(self.command("delete", "--prefix=q:")[1], f"{count} keys deleted\n")
+        self.assertEqual(
+            self.command("delete", "--prefix=q:", "--yes")[1], f"{count} keys deleted\n"
+        )
         self.assertEqual(wait(client.count()), 0)

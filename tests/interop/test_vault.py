@@ -99,7 +99,7 @@ class VaultTests(SynchronousTestCase):
 
             self.kvcli("backup", "night.backup")
             vault.program.kill()
-            self.kvcli("delete", "--prefix=vault/")
+            self.kvcli("delete", "--prefix=vault/", "--yes")
             keys = self.kvcli("export", "--from=night.backup", "vault/")
             self.kvcli("import", "--missing", stdin=keys)
             (vault := self.start(port, SEALED)).unseal(made, ACTIVE)

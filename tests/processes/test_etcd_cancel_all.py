@@ -53,7 +53,7 @@ class CancelAllTests(EtcdCase):
             for _ in range(100):
                 jobs.put("v")
             self.assertEqual(self.delayed, [])
-            command = ("queue", "cancel", "mail", "--all", "--timeout=60")
+            command = ("queue", "cancel", "mail", "--all", "--yes", "--timeout=60")
             done = self.processes.kvcli(*command, peers=peer)
             self.assertEqual((done.returncode, done.stdout), (0, b"100 jobs cancelled\n"), done)
             self.assertEqual((done.stderr, len(self.delayed), jobs.list()), (b"", 1, []))

@@ -127,7 +127,7 @@ class ShellTests(SynchronousTestCase):
         )
 
     def test_questions(self) -> None:
-        """No, Ctrl-D and Ctrl-C destroy nothing. Pipes are not stopped."""
+        """No, Ctrl-D and Ctrl-C destroy nothing. With --yes, nothing is asked."""
         kvcli = self.processes.kvcli
         kvcli("import", stdin=b"u0=old\nu1=old\nu01=old")
         (self.processes.directory / "a.env").write_text("u0=new\nother=new\n")
@@ -151,7 +151,7 @@ class ShellTests(SynchronousTestCase):
             terminal.type("n\n")
         terminal.type(CTRL_D, "\n")
         self.assertEqual(terminal.close(), 0)
-        script = '"$@" import a.env --yes; echo | "$@" delete --prefix=u'
+        script = '"$@" import a.env --yes; echo | "$@" delete --prefix=u --yes'
         terminal = self.start(script=script)
         said = terminal.wait_for("3 keys deleted")
         self.assertEqual((said.count("verwrite"), terminal.close()), (0, 0))
@@ -182,7 +182,7 @@ class ShellTests(SynchronousTestCase):
             "import signal, threading, time; from kvtwist.cli import confirmation, signals;"
             "signals.end_at_signals();"
             "threading.Thread(target=time.sleep, args=[60], daemon=True).start();"
-            "signals.hold_signals(); confirmation.confirm('delete', True)"
+            "signals.hold_signals(); confirmation.confirm('delete')"
         )
         terminal = Terminal((sys.executable, "-c", program), str(self.processes.directory))
         terminal.wait_for("[y/N]: ")

@@ -112,11 +112,11 @@ def bench(
     kvcli bench --distribution=zipf --count=100000 --json
 
     The keys are bench:0, bench:1, and so on. They stay there afterwards. Their old values are
-    OVERWRITTEN by puts; on a terminal, it asks first if such keys exist outside bench:. If the
-    workload has gets, the missing keys are written before the measurement, and so are keys under
-    bench: that have another size. The report shows the sizes that were really read and written.
-    Failed operations are counted by error, without their latencies. One kvcli uses one processor
-    core. If that core is busy, run several, and add their rates.
+    OVERWRITTEN by puts. If such keys exist outside bench:, it asks first, or needs --yes without a
+    terminal. If the workload has gets, the missing keys are written before the measurement, and so
+    are keys under bench: that have another size. The report shows the sizes that were really read
+    and written. Failed operations are counted by error, without their latencies. One kvcli uses one
+    processor core. If that core is busy, run several, and add their rates.
 
     Ctrl-C ends the measurement early, with a report. Exits with 0 if every operation was done (also
     a get of a missing key). Exits with 5 if the outcome of a put is unknown, otherwise with 3.
@@ -143,5 +143,5 @@ def bench(
         prepare=not no_prepare,
     )
     if wanted.read_share < 1 and not wanted.has_own_keys:
-        confirm_in_cluster(invocation, "overwrite", partial(overwritten, wanted))
+        confirm_in_cluster(invocation, "overwrite", partial(overwritten, wanted), needs_yes=True)
     run_bench(invocation.client, invocation.printer, wanted)

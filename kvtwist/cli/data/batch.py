@@ -6,6 +6,7 @@ In: lines such as ``put {cart:7}:total 15``. Out: an operation of `kvtwist.clien
 from __future__ import annotations
 
 import os
+import sys
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
@@ -13,13 +14,14 @@ import click
 
 from kvtwist.cli.data.command import binary_stdin, version_fields
 from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.extent import reworded
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import without_value
 from kvtwist.cli.words import commands_in, comment_hint
-from kvtwist.errors import ConfigurationError
+from kvtwist.errors import ConfigurationError, TooLarge
 
 if TYPE_CHECKING:
     from kvtwist.api.operations import KeyOperation
@@ -34,8 +36,11 @@ _FORMS: dict[str, tuple[str, int, tuple[str, ...]]] = {
     "delete": ("KEY", 1, ()),
 }
 """For each operation: its usage, the number of arguments that it needs, and its options."""
-_COMMANDS_MAX = 10_000
-"""Far more than either can have. Reading ends here, so that endless input needs no memory."""
+_CHECK_COMMANDS, _CHECK_LETTERS = 64, 1 << 16
+"""The limits are checked after so many commands, and after each that is so long. A check goes
+through all earlier commands, so one for each line would take seconds."""
+_TRANSACTION_LINE_BYTES_MAX = "24MiB"
+"""Room for a whole transaction in one value, in which quoting makes five bytes of each."""
 
 
 @cli.command(cls=DataCommand)
@@ -65,7 +70,10 @@ def batch(invocation: Invocation, line_bytes_max: int) -> None:
     )
 
 
-@cli.command(cls=DataCommand)
+@cli.command(
+    cls=DataCommand,
+    context_settings={"default_map": {"line_bytes_max": _TRANSACTION_LINE_BYTES_MAX}},
+)
 @line_limit_option
 @json_too
 @click.pass_obj
@@ -102,16 +110,23 @@ def _read(
         raise click.ClickException(f"cannot read the input: {error.strerror}") from error
     except ConfigurationError as error:
         raise click.UsageError(str(error)) from error
+    except TooLarge as error:
+        from kvtwist.cli.run import report
+
+        sys.exit(report(error, invocation.printer))
 
 
 def parse(source: Source, kind: str = "batch") -> tuple[list[KeyOperation], list[Condition]]:
     """The operations and conditions in *source*.
 
     :raises ConfigurationError: when a line is neither. The message names the line.
+    :raises TooLarge: soon after a limit, without reading the rest.
     """
+    from kvtwist.api.operations import checked_batch
+
     operations: list[KeyOperation] = []
     conditions: list[Condition] = []
-    for number, (name, *words) in commands_in(source):
+    for count, (number, (name, *words)) in enumerate(commands_in(source), 1):
         try:
             if name.lower() == "if":
                 conditions.append(_condition(words))
@@ -119,8 +134,11 @@ def parse(source: Source, kind: str = "batch") -> tuple[list[KeyOperation], list
                 operations.append(_operation(name.lower(), words))
         except ValueError as error:
             raise bad_input(f"{number} of the {kind}", f"{error}{comment_hint(words)}") from error
-        if len(operations) + len(conditions) > _COMMANDS_MAX:
-            break  # the client refuses it, and names the limit
+        if not count % _CHECK_COMMANDS or sum(map(len, words)) >= _CHECK_LETTERS:
+            try:
+                checked_batch(operations, conditions, kind)
+            except TooLarge as error:
+                raise reworded(error, f"up to line {number}: {error}") from None
     if not operations and not conditions:
         raise ConfigurationError(f"the {kind} on standard input is empty")
     return operations, conditions
@@ -249,7 +267,7 @@ def _print(printer: Printer, key: bytes, result: BatchResult) -> None:
     from kvtwist.client import Counted, Record
 
     if isinstance(result, Record):
-        printer.value(key, result.value)
+        printer.value(result.value, ends_line=True)
     elif isinstance(result, Counted):
         printer.line(str(result.number))
     elif result is None or result is False:

@@ -10,6 +10,7 @@ import errno
 import os
 import sys
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import update_wrapper
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
@@ -70,18 +71,24 @@ def binary_stdin() -> BinaryIO:
 
 
 def read_stdin() -> bytes:
-    """A value. Endless input is read only until no node could accept it."""
+    """A value. If no node could accept it, a file is refused unread, and a pipe at the limit."""
     from kvtwist.wire.connection.limits import VALUE_BYTES_MAX_MAX
 
+    def check(size_bytes: int) -> None:
+        if size_bytes > VALUE_BYTES_MAX_MAX:
+            raise click.ClickException(
+                f"the input has over {VALUE_BYTES_MAX_MAX >> 20} MiB, "
+                "the highest value_bytes_max that a node can have"
+            )
+
     try:
+        stream = binary_stdin()
+        with suppress(OSError):  # a pipe has no position
+            check(os.fstat(stream.fileno()).st_size - stream.tell())
         with BytesIO() as value:
-            while piece := binary_stdin().read(_READ_BYTES):
+            while piece := stream.read(_READ_BYTES):
                 value.write(piece)
-                if value.tell() > VALUE_BYTES_MAX_MAX:
-                    raise click.ClickException(
-                        f"the input has over {VALUE_BYTES_MAX_MAX >> 20} MiB, "
-                        "the highest value_bytes_max that a node can have"
-                    )
+                check(value.tell())
                 if len(piece) < _READ_BYTES:
                     break  # a terminal would wait for a second Ctrl-D
             return value.getvalue()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
+from kvtwist.cli.confirmation import confirm_deletion, yes_option
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.data.many_keys import delete_all, helper_keys_option
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
@@ -95,7 +95,9 @@ async def touch(
 
 @data_command()
 @bytes_argument("key")
-@click.option("--raw", is_flag=True, help="Write the value byte for byte, without a line end.")
+@click.option(
+    "--raw", is_flag=True, help="Add no line end to text, and escape nothing on a terminal."
+)
 @click.option(
     "--stale", is_flag=True, help="Ask any replica: works without a majority, may be old."
 )
@@ -103,10 +105,10 @@ async def touch(
 async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bool = False) -> int:
     """Print the value of KEY; exit with 1 if there is none.
 
-    Control characters and values that are not UTF-8 are shown with escapes, as in Python; in a file
-    or a pipe with a warning. There, CRLF line ends stay as they are. --raw writes the exact bytes.
-    --json has text as "value", and everything else as "value_base64". A key that expires has
-    "ttl_seconds", the time that is left:
+    A file or a pipe gets the exact bytes, and a line end after text: UTF-8 without control
+    characters other than tabs and line ends. A terminal shows other values with escapes, as in
+    Python. --json has UTF-8 as "value", and everything else as "value_base64". A key that expires
+    has "ttl_seconds", the time that is left:
 
     \b
     {"key": "user:42", "value": "alice", "version": 3}
@@ -122,11 +124,11 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     elif raw:
         printer.raw(record.value)
     else:
-        printer.value(key, record.value)
+        printer.value(record.value)
     return EXIT_OK
 
 
-def _confirm_deletion(
+def _confirm_prefix(
     invocation: Invocation,
     prefix: str | None,
     version: int | None,
@@ -138,10 +140,10 @@ def _confirm_deletion(
         from kvtwist.cli.data.delete_preview import amount
 
         count = partial(amount, prefix=os.fsencode(prefix), helper_keys=not no_helper_keys)
-        confirm_in_cluster(invocation, "delete", count, always_waits=True)
+        confirm_deletion(invocation, "delete", count)
 
 
-@data_command(is_write=True, confirm=_confirm_deletion)
+@data_command(is_write=True, confirm=_confirm_prefix)
 @click.argument("key", required=False, callback=key_unless_prefix)
 @_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
@@ -161,7 +163,7 @@ async def delete(
     """Delete KEY; exit with 1 if there is none.
 
     With --version, delete KEY only if it is at that version; otherwise exit with 1. With --prefix,
-    delete many keys. On a terminal this asks first; an answer from a pipe is not read.
+    delete many keys. On a terminal this asks first; elsewhere it needs --yes.
     --dry-run prints their number, the first ten, and how many belong to queues, semaphores and lock
     waiters.
     """

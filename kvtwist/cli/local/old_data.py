@@ -99,7 +99,7 @@ def delete_old_data() -> None:
     :raises ConfigurationError: one is in use, or cannot be deleted. The remaining ones are kept.
     """
     paths = [_directory_of(name) for name in _names_here()]
-    if paths and confirmation.is_wanted():
+    if paths and not confirmation.is_waived():
         confirmation.confirm(f"delete {_described(paths)}")
     for path in paths:
         try:

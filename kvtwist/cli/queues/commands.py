@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
+from kvtwist.cli.confirmation import confirm_deletion, yes_option
 from kvtwist.cli.data.command import data_command
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
@@ -283,7 +283,7 @@ def _confirm_cancelling(
         return dead if state else f"{jobs} and {dead}"
 
     if is_all:
-        confirm_in_cluster(invocation, "cancel", amount, always_waits=True)
+        confirm_deletion(invocation, "cancel", amount)
 
 
 @data_command(
@@ -312,9 +312,9 @@ async def cancel(
 ) -> int:
     """Remove a job in any state.
 
-    If the job is running, its worker can no longer commit it. On a terminal, --all asks first.
-    It is not atomic, and jobs that are put meanwhile may stay. With --state=dead, a job that is
-    retried meanwhile stays.
+    If the job is running, its worker can no longer commit it. On a terminal, --all asks first;
+    elsewhere it needs --yes. It is not atomic, and jobs that are put meanwhile may stay. With
+    --state=dead, a job that is retried meanwhile stays.
     """
     from kvtwist.recipes.queues.queue import cancel_all
 

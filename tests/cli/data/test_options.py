@@ -78,8 +78,10 @@ class OptionTests(ShellCase):
         self.result_of(self.client.put_many({"b1": "", "b:kvtwist-waiter": ""}))
         self.assertEqual(self.typed("export b")[1].count("\n"), 2)
         self.assertEqual(self.typed("export b --no-helper-keys")[1].count("\n"), 1)
-        self.assertEqual(self.typed("delete --prefix b --no-helper-keys")[1], "1 key deleted\n")
-        self.assertEqual(self.typed("delete --prefix b")[1], "1 key deleted\n")
+        self.assertEqual(
+            self.typed("delete --prefix b --no-helper-keys --yes")[1], "1 key deleted\n"
+        )
+        self.assertEqual(self.typed("delete --prefix b --yes")[1], "1 key deleted\n")
 
     def test_watch_with_a_time_limit(self):
         host = self.cluster.network.host(CLIENT_IP)
@@ -103,6 +105,12 @@ class OptionTests(ShellCase):
         self.assertEqual(code, 3)
         self.assertIn("has not reached the cluster", err)
 
+    def test_a_prefix_needs_yes(self):
+        self.typed("put a1 1")
+        error = self.assertRaises(ConfigurationError, self.typed, "delete --prefix a", "y")
+        self.assertIn("add --yes", str(error))
+        self.assertEqual(self.typed("count")[1], "1\n")
+
     def test_a_prefix_has_no_version(self):
         self.typed("put a1 1")
         self.assertEqual(self.typed("delete --prefix a --version 99")[0], 2)
@@ -122,7 +130,7 @@ class OptionTests(ShellCase):
         self.client.delete_many = lambda keys: (
             delete(keys) if keys == [b"a1"] else fail(Unavailable("no leader"))
         )
-        self.assertEqual(self.typed("delete --prefix a")[0], 5)
+        self.assertEqual(self.typed("delete --prefix a --yes")[0], 5)
 
     def test_value_that_fits_no_box(self):
         code, _, err = self.typed(f"put a {'v' * 300_000}")
@@ -134,7 +142,9 @@ class OptionTests(ShellCase):
         self.patch(sys, "stdin", mock.Mock(buffer=io.BytesIO(bytes(2 << 20))))
         self.assertEqual(len(read_stdin()), 2 << 20)
         for read, says in ((bytes, "value_bytes_max"), (MemoryError, "memory of kvcli")):
-            sys.stdin.buffer = mock.Mock(**{"read.side_effect": read})
+            sys.stdin.buffer = mock.Mock(
+                **{"read.side_effect": read, "fileno.side_effect": OSError}
+            )
             self.assertIn(says, str(self.assertRaises(click.ClickException, read_stdin)))
 
     def test_out_of_memory(self):

@@ -12,16 +12,12 @@ from base64 import b64decode
 from pathlib import Path
 from unittest import mock
 
-from twisted.internet import threads
-from twisted.internet.defer import maybeDeferred
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.data import backup_export
-from kvtwist.cli.data.importing import transfer
-from kvtwist.cli.data.importing.transfer import Transfer
+from kvtwist.cli.data.importing import staging, transfer
 from kvtwist.cli.show import Printer
-from kvtwist.cli.source import Source
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.snapshot import Snapshot
@@ -32,7 +28,7 @@ from kvtwist.recipes.acquisition import unique_name
 from kvtwist.storage import backup
 from kvtwist.storage.backup import BackupHeader, BackupReader, BackupWriter
 from kvtwist.storage.offline.reading import read_records
-from tests.cli.data.test_import import GOOD, ClusterCommandTestCase, read
+from tests.cli.data.test_import import GOOD, ClusterCommandTestCase, read, transfer_of
 from tests.cli.test_main import CommandLineTestCase
 from tests.cli.test_show import Console
 from tests.engines.gateways import Gateways
@@ -215,7 +211,7 @@ class MissingTests(ClusterCommandTestCase):
 
     def test_repeated_after_a_part(self):
         """As after Ctrl-C, with several chunks."""
-        self.patch(transfer, "AT_ONCE", 7)
+        self.patch(staging, "CHUNK_KEYS", 7)
         self.patch(transfer, "GETS_AT_ONCE", 3)
         lines = [f"K{number}=1\n" for number in range(20)]
         self.command("import", "--missing", text="".join(lines[:12]))
@@ -241,14 +237,14 @@ class MissingTests(ClusterCommandTestCase):
         self.assertEqual((json.loads(out)["written"], json.loads(out)["skipped"]), (1, 1))
 
     def test_failed_export(self):
-        for options, says in (([], "has failed or found none"), (["--json"], "failed: .*cut off")):
+        for options, says in (
+            ([], "has failed or found none"),
+            (["--json"], "wrote the input has failed"),
+        ):
             lines = self.kvcli("export", "--from=-", *options, stdin=b"kvtwist backup\n")[1]
             code, out, err = self.command("import", "--missing", text=lines)
             self.assertEqual((code, out), (2, ""))
             self.assertRegex(err, says)
-        code, _, err = self.command("import")
-        self.assertEqual(code, 0)
-        self.assertIn("warning: the input has no keys", err)
 
     def test_a_backup_as_input(self):
         code, _, err = self.kvcli("import", stdin=backup_of(state_of({})))
@@ -258,10 +254,10 @@ class MissingTests(ClusterCommandTestCase):
 
 class GatewayTests(SynchronousTestCase):
     def test_missing(self):
-        self.patch(threads, "deferToThread", maybeDeferred)
         gateways, console = Gateways(1), Console(self)
         client = gateways.client(1)
-        importing = Transfer(Source(io.BytesIO(b"a=old\nb=old")), None, only_missing=True)
+        importing = transfer_of("a=old\nb=old", only_missing=True)
+        self.addCleanup(importing.close)
 
         async def work():
             await client.put("a", "new")
@@ -301,5 +297,7 @@ class DeleteTests(ClusterCommandTestCase):
     def test_leaves_a_record(self):
         self.command("put", "p:1", "1")
         with capturedLogs() as events:
-            self.assertEqual(self.command("delete", "--prefix=p:"), (0, "1 key deleted\n", ""))
+            self.assertEqual(
+                self.command("delete", "--prefix=p:", "--yes"), (0, "1 key deleted\n", "")
+            )
         self.assertIn("has deleted 1 key with the prefix 'p:'", " ".join(map(formatEvent, events)))

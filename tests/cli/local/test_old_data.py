@@ -140,21 +140,29 @@ class OldDataTests(CommandLineTestCase):
         self.found_local(1)
         Path("node-1.kvtwist", "CURRENT").write_text("damaged")
         self.assert_refused("1", says=["node-1.kvtwist", "--fresh"])
-        self.assert_started("1", "--fresh")
+        self.assert_started("1", "--fresh", "--yes")
 
     def test_in_use(self) -> None:
         """The data of a running cluster is refused with one error."""
         self.found_local(1)
         with closing(RocksEngine(Path("node-1.kvtwist"))):
-            for options in ([], ["--fresh"]):
+            for options in ([], ["--fresh", "--yes"]):
                 self.assert_refused(
                     "1", *options, says=["node-1.kvtwist", f"{os.getpid()}", "stop"]
                 )
 
+    def test_fresh_needs_yes(self) -> None:
+        """Without a terminal, and only if there is data."""
+        self.found_local(1)
+        self.assert_refused("1", "--fresh", says=["delete all data of cluster", "add --yes"])
+        self.assertTrue(Path("node-1.kvtwist/CURRENT").exists())
+        shutil.rmtree("node-1.kvtwist")
+        self.assert_started("1", "--fresh")
+
     def test_fresh(self) -> None:
         """``--fresh`` deletes the old data, and starts a new cluster."""
         self.found_local(3)
-        self.assert_started("2", "--fresh")
+        self.assert_started("2", "--fresh", "--yes")
         self.assertEqual(os.listdir(), [])
 
     def test_a_port_is_in_use(self) -> None:

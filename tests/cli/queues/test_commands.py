@@ -98,21 +98,32 @@ class CommandTests(QueueCommandCase):
         self.result(self.client.queue("q2").put("v"))
         for number in range(40):
             self.result(self.jobs.put("v", id=f"job-{number}"))
-        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "44 jobs cancelled\n", ""))
+        self.assertEqual(
+            self.kvcli("cancel", "q", "--all", "--yes"), (0, "44 jobs cancelled\n", "")
+        )
         self.assertEqual(self.result(self.jobs.list()), [])
-        self.assertEqual(self.objects("cancel", "q", "--all"), [{**FIELDS, "cancelled": 0}])
+        self.assertEqual(
+            self.objects("cancel", "q", "--all", "--yes"), [{**FIELDS, "cancelled": 0}]
+        )
         self.assertEqual(self.result(self.client.queue("q2").count()), 1)
-        self.refuses(1, "no queue", "cancel", "other", "--all")
+        self.refuses(1, "no queue", "cancel", "other", "--all", "--yes")
+
+    def test_cancel_all_needs_yes(self):
+        self.fill()
+        for state in ((), ("--state=dead",)):
+            with self.assertRaises(click.ClickException) as caught:
+                self.kvcli("cancel", "q", "--all", *state, stdin=b"y\n")
+            self.assertIn("add --yes", str(caught.exception))
+        self.assertEqual(len(self.result(self.jobs.list())), 4)
 
     def test_cancel_all_asks(self):
         self.fill()
         questions = []
-        self.patch(confirmation, "is_wanted", lambda _: True)
-        self.patch(confirmation, "_ask", lambda *q: questions.append(q))
+        self.patch(confirmation, "_can_ask", lambda: True)
+        self.patch(confirmation, "_ask", questions.append)
         self.assertEqual(self.kvcli("cancel", "q", "--all")[0], 1)
-        ((question, has_countdown),) = questions
+        (question,) = questions
         self.assertIn("Cancel 3 jobs and 1 dead letter of the queue 'q' in cluster", question)
-        self.assertFalse(has_countdown)
         self.assertEqual(len(self.result(self.jobs.list())), 4)
 
     def ids(self, *words):
@@ -121,8 +132,8 @@ class CommandTests(QueueCommandCase):
     def test_cancel_dead_letters(self):
         self.fill()
         questions = []
-        self.patch(confirmation, "is_wanted", lambda _: True)
-        self.patch(confirmation, "_ask", lambda question, _: not questions.append(question))
+        self.patch(confirmation, "_can_ask", lambda: True)
+        self.patch(confirmation, "_ask", lambda question: not questions.append(question))
         self.refuses(2, "--state chooses among jobs", "cancel", "q", "waiting", "--state=dead")
         with self.assertRaises(click.BadParameter):
             self.kvcli("cancel", "q", "--all", "--state=waiting")
@@ -145,7 +156,9 @@ class CommandTests(QueueCommandCase):
             return await value_sizes(*arguments)
 
         self.patch(repair, "_value_sizes", after_the_listing)
-        self.assertEqual(self.objects("cancel", "q", "--all", "--state=dead")[0]["cancelled"], 1)
+        self.assertEqual(
+            self.objects("cancel", "q", "--all", "--yes", "--state=dead")[0]["cancelled"], 1
+        )
         self.assertEqual(self.ids(), ["retried", "dies again"])
 
     def test_reverse(self):
@@ -179,8 +192,8 @@ class CommandTests(QueueCommandCase):
 
         self.patch(KV, "batch", batch_or_fail)
         self.patch(repair, "CANCELS_AT_ONCE", 3)
-        self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all")
-        self.refuses(3, "no leader", "cancel", "q", "--all")
+        self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all", "--yes")
+        self.refuses(3, "no leader", "cancel", "q", "--all", "--yes")
 
     def refuse_late(self, is_applied=False, then=None):
         """The next batch is too large, after an attempt without an answer."""
@@ -196,14 +209,14 @@ class CommandTests(QueueCommandCase):
     def test_cancel_all_after_a_late_refusal(self):
         self.fill()
         self.refuse_late()
-        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "4 jobs cancelled\n", ""))
+        self.assertEqual(self.kvcli("cancel", "q", "--all", "--yes"), (0, "4 jobs cancelled\n", ""))
         self.assertEqual(self.result(self.jobs.list()), [])
 
     def test_cancel_all_whose_unanswered_attempt_was_applied(self):
         self.fill()
         self.refuse_late(is_applied=True)
         self.patch(repair, "CANCELS_AT_ONCE", 3)
-        code, out, err = self.kvcli("cancel", "q", "--all")
+        code, out, err = self.kvcli("cancel", "q", "--all", "--yes")
         self.assertEqual((code, out, self.result(self.jobs.list())), (0, "1 job cancelled\n", []))
         self.assertIn("warning: the count may be too low", err)
 
@@ -211,7 +224,7 @@ class CommandTests(QueueCommandCase):
         """Exit code 3 would say that nothing was changed."""
         self.fill()
         self.refuse_late(is_applied=True, then=lambda *_, **__: fail(Unavailable("no leader")))
-        self.refuses(5, "others may remain: no leader", "cancel", "q", "--all")
+        self.refuses(5, "others may remain: no leader", "cancel", "q", "--all", "--yes")
 
     def test_cancel_all_shows_its_progress(self):
         self.fill()
@@ -219,7 +232,7 @@ class CommandTests(QueueCommandCase):
         self.patch(commands, "ProgressLine", lambda _: ProgressLine(terminal))
         self.patch(repair, "REPORT_JOBS", 3)
         self.patch(repair, "CANCELS_AT_ONCE", 2)
-        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "4 jobs cancelled\n", ""))
+        self.assertEqual(self.kvcli("cancel", "q", "--all", "--yes"), (0, "4 jobs cancelled\n", ""))
         self.assertRegex(
             terminal.getvalue(),
             r" 0% 0 of 3 jobs\r.* 50% 2 of 4 jobs\r\[#+\] 100% 4 of 4 jobs\r +\r$",

@@ -35,7 +35,12 @@ class PartialOutageTests(QueueCommandCase):
         self.add(name, "a:")
         self.cluster.crash(3)
         began = self.cluster.network.clock.now
-        for command, *more in (["put", "v"], ["show"], ["retry", "a"], ["cancel", "--all"]):
+        for command, *more in (
+            ["put", "v"],
+            ["show"],
+            ["retry", "a"],
+            ["cancel", "--all", "--yes"],
+        ):
             self.assertEqual(self.kvcli(command, name, *more)[::2], (0, ""))
         self.assertLess(self.cluster.network.clock.now - began, 3)
 
@@ -44,7 +49,7 @@ class PartialOutageTests(QueueCommandCase):
         self.cluster.crash(3)
         code, _, err = self.kvcli("put", name, "v")
         self.assertEqual((code, "--prefix=''" in err), (0, True))
-        code, _, err = self.kvcli("cancel", name, "--all")
+        code, _, err = self.kvcli("cancel", name, "--all", "--yes")
         self.assertEqual((code, "--prefix" in err), (3, True))
         self.assertEqual(len(self.result(queue.list())), 2)
 
