@@ -251,7 +251,7 @@ class InstallTests(SynchronousTestCase):
         self.addCleanup(file.unlink)
         command = "kvcli", "--peers=:1", "import", "--dry-run", file
         error = self.assertRaises(AssertionError, environment().run, *command)
-        self.assertRegex(str(error), r"with 2:\n.*need python-dotenv 0.12 or later.*\n\Z")
+        self.assertRegex(str(error), r"with 2:\n.*need python-dotenv 1.2.4 or later.*\n\Z")
 
     def test_beside_pyopenssl(self) -> None:
         """Twisted then imports its TLS modules, which need more than pyOpenSSL."""

@@ -52,7 +52,7 @@ class FlagTests(ClusterCommandTestCase):
             options = [f"--meta-prefix={meta}"] * (meta != "kvhttp:")
             said = self.import_(consul_export(key), f"--prefix={prefix}", *options)
             self.assertEqual(said[:2], (0, "1 key written\n"))
-            self.assertRegex(said[2], "warning: .*same hash tag" if "{" in prefix else r"\A\Z")
+            self.assertRegex(said[2], "same hash tag" if "{" in prefix else r"\A\Z")
             self.assertEqual(self.result(proxy.entry(key, "Value", "Flags")), ("eA==", FLAGS))
             lines = self.kvcli("export", "--from=-", prefix + key, *options, stdin=self.backup())[1]
             self.command("delete", prefix + key)
@@ -131,12 +131,13 @@ class FlagTests(ClusterCommandTestCase):
         self.assertEqual(self.result(proxy.entry("v/lock", "Flags")), (1,))
 
     def test_flags_that_cannot_be_stored(self):
-        """The value is written, and the warning names the key."""
         self.patch(Client, "batch", lambda *_, **__: fail(Forbidden("no right")))
-        for key, flags in (("a", 1), ("b{", 1), ("c", -1), ("d", 2**64), ("e", None), ("f", "²")):
+        for key, flags in (("a", 1), ("b{", 1), ("c", -1), ("d", 2**64), ("f", "²")):
             code, _, err = self.import_(consul_export(key, flags))
-            self.assertEqual((code, self.command("get", key)[1].strip()), (0, "x"))
-            self.assertIn(f"flags of key '{key}'", err)
+            self.assertEqual((code, self.command("get", key)[0]), (4 if key == "a" else 2, 1))
+            self.assertIn("--allow=lost-flags", err)
+            code, _, _ = self.import_(consul_export(key, flags), "--allow=lost-flags")
+            self.assertEqual((code, self.command("get", key)[1]), (0, "x\n"))
 
     def test_bad_options(self):
         for words in (("import", "--meta-prefix="), ("export", "--meta-prefix={m}")):

@@ -10,17 +10,17 @@ import tracemalloc
 from itertools import islice, product
 from pathlib import Path
 
-from twisted.internet import threads
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli import run
+from kvtwist.cli.data.importing import staging
+from kvtwist.cli.data.importing.document import Document
 from kvtwist.cli.data.importing.records import read_records
-from kvtwist.cli.data.importing.rows import Notes
 from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
-from kvtwist.cli.source import Source
+from kvtwist.cli.source import LINE_BYTES_MAX
 from kvtwist.errors import ConfigurationError
 from tests.cli.test_input import Endless, Trickle
 from tests.cli.test_main import CommandLineTestCase
@@ -31,18 +31,32 @@ ETCD = (
     '{"header":{"cluster_id":454097412395535752,"revision":5,"raft_term":2},"kvs":['
     '{"key":"Ymlu","create_revision":4,"mod_revision":4,"version":1,"value":"/wA="},'
     '{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1},'
-    '{"key":"bA==","create_revision":5,"mod_revision":5,"version":1,"value":"eA==",'
-    '"lease":4509689479187715593}],"count":3}\n'
+    '{"key":"bA==","create_revision":5,"mod_revision":5,"version":1,"value":"eA=="}'
+    '],"count":3}\n'
 )
 
 
-def read(text, format_=None, encoding="utf-8", stream=io.BytesIO):
-    """The records and the warnings."""
-    notes, source = Notes(), Source(stream(text.encode(encoding, "surrogateescape")))
-    return [each[:3] for each in read_records(source, notes, format_)], "\n".join(notes.lines())
+def read(text, format_=None, encoding="utf-8", stream=io.BytesIO, name=""):
+    """The records and the notes."""
+    data = stream(text.encode(encoding, "surrogateescape"))
+    document = Document(data, encoding=encoding, format_=format_, name=name)
+    return [each[:3] for each in read_records(document)], "\n".join(document.notes.values())
 
 
-class FormatTests(SynchronousTestCase):
+def transfer_of(text, **options):
+    transfer = Transfer(Document(io.BytesIO(text.encode())), **options)
+    transfer.read(Printer(False))
+    return transfer
+
+
+class RefusalTestCase(SynchronousTestCase):
+    def assert_refused(self, text, pattern, format_=None, **options):
+        error = self.assertRaises(ConfigurationError, read, text, format_, **options)
+        self.assertRegex(str(error), pattern)
+        self.assertNotIn("s3cret", str(error))
+
+
+class FormatTests(RefusalTestCase):
     def test_same_records_in_every_form(self):
         objects = [
             {"key": "a", "value": 'Zoë,;\t"\n1'},
@@ -51,19 +65,21 @@ class FormatTests(SynchronousTestCase):
         cell = '"Zoë,;\t""\n1"'
         forms = (
             "".join(f"{json.dumps(each)}\r\n\r\n" for each in objects),
+            "".join(f"{json.dumps(each, indent=2)}\n" for each in objects),
+            "".join(f"{json.dumps(each)}\n" for each in objects).replace("\n{", "\n\ufeff{"),
             json.dumps(objects),
+            json.dumps(objects).replace('"key"', '"Name"'),
             json.dumps(objects, indent=2, ensure_ascii=False),
             f"key,value,ttl_seconds\r\na,{cell},\r\n,,\r\nb,,9\r\n",
-            f"sep=;\rValue ;KEY;TTL (seconds);\r{cell};a\r;b;9s;\r",
+            f"sep=;\rValue ;KEY;TTL (seconds);\r{cell};a;\r;b;9s;\r",
             f'\n"Name"\t"Value"\tttlSeconds\na\t{cell}\t\nb\t\t9.0',
-            f"key, value, ttl_seconds\na, {cell}\nb, , 9",
+            f"key, value, ttl_seconds\na, {cell},\nb, , 9",
         )
         right = [(b"a", 'Zoë,;\t"\n1'.encode(), None), (b"b", b"", 9)]
         for form, encoding, stream in product(
             forms, ("utf-8", "utf-8-sig", "utf-16", "utf-16-le"), (io.BytesIO, Trickle)
         ):
-            # Blank lines in front take it past what the detection of the format reads at once.
-            text = form if "sep=" in form else "\n" * 4090 + form
+            text = form if "sep=" in form else f"\n{form}"
             self.assertEqual(read(text, None, encoding, stream), (right, ""), form)
 
     def test_json_values_are_stored_as_text(self):
@@ -74,148 +90,160 @@ class FormatTests(SynchronousTestCase):
             )
 
     def test_etcd(self):
+        right = [(b"bin", b"\xff\0", None), (b"empty", b"", None), (b"l", b"x", None)]
         for text in (ETCD, json.dumps(json.loads(ETCD), indent=1, sort_keys=True)):
-            records, warnings = read(text, stream=Trickle)
-            right = [(b"bin", b"\xff\0", None), (b"empty", b"", None), (b"l", b"x", None)]
-            self.assertEqual(records, right)
-            self.assertRegex(
-                warnings,
-                r"=etcd.*\n.*--keys-only.*\n.*\(item 3\).*lease.*\Z",
-            )
-        self.assertEqual(read(json.dumps(json.loads(ETCD)["kvs"][0]), "etcd"), (right[:1], ""))
+            self.assertEqual(read(text, stream=Trickle), (right, ""))
+        item = json.dumps(json.loads(ETCD)["kvs"][0])
+        self.assertEqual(read(item, "etcd"), (right[:1], ""))
+        self.assert_refused(item, "--format=etcd decodes it")
+        self.assert_refused(ETCD + '{"key":"abcd","value":"abcd"}', "line 2: .*another response")
         self.assertEqual(read('{"header":{"revision":1}}')[0], [])
 
-    def test_failed_exports(self):
-        for format_, text in (("etcd", ""), ("etcd", "\n"), ("consul", "")):
-            self.assertIn("empty", str(self.assertRaises(ConfigurationError, read, text, format_)))
-        self.assertEqual(read(""), ([], ""))
+    def test_pages_of_etcd(self):
         page = ETCD.replace('"count"', '"more":true,"count"')
-        self.assertIn("--limit", str(self.assertRaises(ConfigurationError, read, page)))
+        self.assert_refused(page, "--limit")
         self.assertEqual(len(read(page + ETCD)[0]), 6)
 
     def test_consul(self):
-        text = '[{"key":"d/","flags":0,"value":""},\n{"key":"d/a","flags":4,"value":"/wA="}]'
-        self.assertRegex(read(text)[1], r"\Awarning: line 1 .*base64.*--format=consul.*=json")
-        records, warnings = read(text, "consul")
-        self.assertEqual(records, [(b"d/", b"", None), (b"d/a", b"\xff\0", None)])
-        self.assertEqual(warnings, "")
-        self.assertEqual(read(text, "json")[0][1], (b"d/a", b"/wA=", None))
+        for flags in ("0", '"0"', "null"):
+            text = '[{"key":"d/","flags":F,"value":""},\n{"key":"d/a","flags":F,"value":"/wA="}]'
+            text = text.replace("F", flags)
+            self.assert_refused(text, r"\Aline 1 \(item 2\).*base64.*--format=consul.*=json")
+            right = [(b"d/", b"", None), (b"d/a", b"\xff\0", None)]
+            self.assertEqual(read(text, "consul"), (right, ""))
+            self.assertEqual(read(text, "json")[0][1], (b"d/a", b"/wA=", None))
+        self.assert_refused('[{"Key":"a","Value":null,"Session":"1"}]', "lost-ttls", "consul")
 
     def test_own_objects_that_resemble_others(self):
-        """They are stored as they are written."""
-        text = '{"key":"a","flags":0,"value":"hello"}\n{"key":"b","flags":0,"value":"abcd"}'
-        self.assertEqual([value for _, value, _ in read(text)[0]], [b"hello", b"abcd"])
-        self.assertEqual(read('{"count":1,"key":"a","value":"b"}')[0], [(b"a", b"b", None)])
+        for other in ('"flags":0', '"count":1', '"header":{}', '"name":"n"'):
+            self.assertEqual(read(f'{{{other},"key":"a","value":"b"}}')[0], [(b"a", b"b", None)])
 
-    def test_nothing_is_dropped_silently(self):
-        for text, warning in (
-            ('{"key":"a","value":"b","ttl":6}\n' * 3, "line 1 and 2 more: .*'ttl'.*ttl_seconds"),
-            ('{"key":"a","value":"b","Value":"c"}', "'Value'"),
-            ('{"key":"a","value":"b","value_base64":"YQ=="}', "'value_base64'"),
-            ("key,value,owner\na,b,c", "line 2: .*'owner'"),
-            ("My keys\n\nkey,value\na,b", "line 1: skipped"),
-            ("key,value\na,b\nkey,value", "line 3: skipped"),
+    def test_name_and_value(self):
+        text = '[{"name": "A", "value": "info", "slot": true}, {"name": "B", "value": "x"}]'
+        records, notes = read(text)
+        self.assertEqual(records, [(b"A", b"info", None), (b"B", b"x", None)])
+        self.assertEqual(notes, "line 1 (item 1): ignored the field 'slot'")
+        self.assert_refused(text, "expected a JSON object", "flat")
+
+    def test_two_fields_for_one_thing(self):
+        for text in (
+            '{"key":"a","value":"s3cret","Value":"c"}',
+            '{"key":"a","value":"s3cret","value":"c"}',
+            '{"key":"a","value":"s3cret","value_base64":"YQ=="}',
+            "key,val,values\na,s3cret,c",
         ):
-            records, warnings = read(text)
-            self.assertEqual({*records}, {(b"a", b"b", None)})
-            self.assertRegex(warnings, warning)
+            self.assert_refused(text, r"\Aline 1: .*(two fields|both)")
 
     def test_table_without_header(self):
-        records, warnings = read("a;1\nb;2,5", "csv")
-        self.assertEqual(records, [(b"a", b"1", None), (b"b", b"2,5", None)])
-        self.assertIn("no header", warnings)
+        self.assertEqual(read("a;1\nb;2,5", "csv")[0], [(b"a", b"1", None), (b"b", b"2,5", None)])
+        self.assert_refused("y1;1,5\ny2;2,5\n", "delimiter is ambiguous", "csv")
+        self.assert_refused("a\ts3cret\\n", "--allow=escapes", "tsv")
 
     def test_bad_lines(self):
-        """The error has the line, the cause, and what was written."""
+        """The error has the line and the cause, and no value."""
         in_json = (
-            ("hello", "not JSON"),
-            ("12", "expected an object"),
+            ("s3cret", "not JSON"),
+            ('"s3cret"', "expected a JSON object"),
             ("{}", "it has no key"),
-            ('{"key": "a"}', "it has no value"),
+            ('{"key": "a"}', "value is missing"),
             ('{"key": "a", "value": null}', "null"),
-            ('{"key": "a", "value": "b"', "not closed"),
+            ('{"key": "a", "value": "s3cret"', "not closed"),
             ('{"key": "a", "value":', "not closed"),
-            ('{"key": "a", "value": "b', "not JSON"),
-            ('{"key": "a", "value_base64": "?"}', "value_base64 is not base64"),
-            ('{"key": "\\ud800", "value": ""}', "surrogate"),
-            ('{"key": "\udcff"}', "not UTF-8"),
-            ('{"key": "a", "value":' + "[" * 100_000, "nested too deeply"),
+            ('{"key": "a", "value": "s3cret', "not JSON"),
+            ('{"key": "a", "value_base64": "s3cret"}', "value is not base64"),
+            ('{"key": "a", "value": "s3cret\\ud800"}', "surrogate"),
+            ('{"key": "s3cret\udcff"}', "not UTF-8"),
+            ('{"key": "a", "value":' + "[" * 1_000_000, "nested too deeply"),
+            ('{"key": "a", "value":' + "[" * 5000 + "]" * 5000 + "}", "nested too deeply"),
             *(
                 (f'{{"key": "a", "value": "1", "ttl_seconds": {ttl}}}', "ttl_seconds")
-                for ttl in ("-1", "0", "1e30", "Infinity", "true", '"x"', "[]")
+                for ttl in ("-1", "0", "1e30", "Infinity", "true", '"s3cret"', "[]")
             ),
         )
         in_table = (
-            ("a", "found 1"),
-            ("a,1,5", "found 3"),
-            (",b", "no key"),
-            ('a,"b', "not closed"),
-            ('a,"b"c', "closing quote"),
+            ("s3cret", "found 1"),
+            ("a,s3cret,5", "found 3"),
+            (",s3cret", "no key"),
+            ('a,"s3cret', "not closed"),
+            ('a,"s3cret"c', "closing quote"),
         )
         for before, after, cases in (
             (GOOD * 2 + "\n", GOOD * 2, in_json),
-            ('key,value\nc,"1\n2"\n', "c,1\n", in_table),
-            ("\n\n\n", "", [("a,b", "--format=csv"), ("hello", "header")]),
+            ('key,value,\nc,"1\n2"\n', "c,1\n", in_table),
+            ("\n\n\n", "", [("a,s3cret", "--format=csv"), ("s3cret", "header")]),
         ):
             for line, cause in cases:
-                error = self.assertRaises(ConfigurationError, read, f"{before}{line}\n{after}")
-                self.assertRegex(str(error), rf"\Aline 4\b.*{cause}.{{0,220}}\Z")
-                self.assertIn(line[:8], str(error))
+                self.assert_refused(f"{before}{line}\n{after}", rf"\Aline 4\b.*{cause}.{{0,220}}\Z")
 
-    def test_point_that_may_separate_thousands(self):
-        table = "key;value;ttl_seconds\na;b;"
-        error = self.assertRaises(ConfigurationError, read, table + "3.600")
-        self.assertRegex(str(error), r"line 2: .*write 3600 or 3\.600s")
-        for clear in ("3.600s", "3.6", "0.600", "3600.000"):
-            self.assertEqual(read(table + clear)[1], "")
-        for delimiter in ",\t|":
-            self.assertIn("decimal point", read(table.replace(";", delimiter) + "3.600")[1])
-        self.assertEqual(read('{"key":"a","value":"b","ttl_seconds":3.601}')[1], "")
+    def test_points_that_are_decimal(self):
+        for clear, seconds in (("3.600s", 3.6), ("3.6", 3.6), ("0.600", 0.6), ("3600.000", 3600)):
+            self.assertEqual(read(f"key;value;ttl_seconds\na;b;{clear}")[0][0][2], seconds)
+        self.assertEqual(read('{"key":"a","value":"b","ttl_seconds":3.601}')[0][0][2], 3.601)
 
     def test_errors_name_the_key(self):
-        for item, indent in product(
-            (
-                {"key": "user:1", "value": None},
-                {"value": "v" * 300, "ttl_seconds": 0, "key": "user:1"},
-                ["user:1", "v"],
-            ),
-            (None, 2),
-        ):
-            error = self.assertRaises(ConfigurationError, read, json.dumps([item], indent=indent))
-            self.assertEqual(str(error).count("user:1"), 1, error)
+        for item in ({"value": None}, {"value": "s3cret", "ttl_seconds": 0}):
+            text = json.dumps([item | {"key": "user:1"}], indent=2)
+            self.assert_refused(text, r"\Aline 1 \(item 1\): key 'user:1': ")
 
-    def test_memory_for_an_array_of_numbers(self):
-        text = '{"key":"a","value":[' + "0," * 20_000 + "0]}"
+    def test_memory_for_many_small_items(self):
         tracemalloc.start()
         self.addCleanup(tracemalloc.stop)
-        read(text)
-        self.assertLess(tracemalloc.get_traced_memory()[1], 20 * len(text))
+        for item, factor in (("0,", 36), ("[],", 32)):
+            text = '{"key":"a","value":[' + item * 20_000 + "0]}"
+            tracemalloc.reset_peak()
+            read(text)
+            self.assertLess(tracemalloc.get_traced_memory()[1], factor * len(text))
+
+    def test_too_many_items_are_not_parsed(self):
+        def records(text):
+            return [*read_records(Document(io.BytesIO(text.encode()), 1 << 20))]
+
+        items = "[]," * 70_000
+        self.assertEqual(len(records(f'{{"key":"a","value":"{items}"}}')), 1)
+        for text in (f'{{"key":"a","value":[{items}', f"key,value\na,{items}"):
+            self.assertIn("over 65,536", str(self.assertRaises(ConfigurationError, records, text)))
 
     def test_hints(self):
         for data, format_, hint in (
             (ETCD.encode(), "json", "needs --format=etcd"),
-            (b"y1;1,5\ny2;2,5\n", "csv", "ambiguous.*sep=;"),
-            (b"/a\n\xff\xfe\n/b\n1\n", None, "-w json"),
-            (gzip.compress(GOOD.encode()), None, "zcat"),
-            (bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed\2" + bytes(99), None, "snapshot"),
+            (b"/a\n1\n/b\n1\n", None, "-w json"),
+            (gzip.compress(GOOD.encode()), None, "unpack"),
+            (GOOD.encode("utf-16"), None, "--encoding.*utf-16"),
+            (GOOD.encode("utf-16-le"), None, "--encoding=utf-16"),
+            ("\nA=1".encode("utf-16-be"), "env", "--encoding=utf-16"),
+            ("A=1".encode("utf-32"), None, "--encoding"),
         ):
-            records = read_records(Source(io.BytesIO(data)), Notes(), format_)
+            records = read_records(Document(io.BytesIO(data), format_=format_))
             self.assertRegex(str(self.assertRaises(ConfigurationError, list, records)), hint)
+
+    def test_another_encoding_than_the_named_one(self):
+        for data, encoding in (
+            (b"A=1\n", "utf-16"),
+            (b"A\0=\0001", "utf-16-le"),
+            (b"A=\x81", "cp1252"),
+        ):
+            records = read_records(Document(io.BytesIO(data), encoding=encoding))
+            error = self.assertRaises(ConfigurationError, list, records)
+            self.assertIn(f"not {encoding}", str(error).lower())
 
     def test_cut_off_documents(self):
         for end in range(1, len(ETCD) - 1):
             self.assertRaises(ConfigurationError, read, ETCD[:end])
 
     def test_limit_is_for_one_record(self):
-        """An array may be endless, but not one of its items."""
-        item = b'{"key":"YQ==","value":""},'
-        for start in (b"[", b'{"header":{},"kvs":['):
-            records = read_records(Source(Endless(start, item), 100), Notes())
-            self.assertEqual(len([*islice(records, 5000)]), 5000)
-        for start, repeated in ((b'[\n{"key":"', b"x"), (b'key,value\na,"', b"x" * 99 + b"\n")):
-            records = read_records(Source(Endless(start, repeated), 1 << 20), Notes())
-            error = self.assertRaises(ConfigurationError, list, records)
-            self.assertIn("line 2 is too long", str(error))
+        """Lines and rows may be endless. `Endless` fails if anything else is read on and on."""
+        for start, repeated in ((b"", GOOD.encode()), (b"key,value\n", b"a,1\n")):
+            records = read_records(Document(Endless(start, repeated), 100))
+            self.assertEqual(len([*islice(records, 20_000)]), 20_000)
+        for start, repeated, limit, says in (
+            (b'\n{"key":"', b"x", 1 << 20, "line 2 is too long"),
+            (b'key,value\na,"', b"x" * 99 + b"\n", 1 << 20, "line 2 is too long"),
+            (b"[\n", GOOD.encode() + b",", 1 << 20, "read at once.*--line-bytes-max"),
+            (b"", b"A=1\n", 1 << 20, "read at once.*--line-bytes-max"),
+            (b"", b"y\n", LINE_BYTES_MAX, "expected JSON"),
+        ):
+            records = read_records(Document(Endless(start, repeated), limit))
+            self.assertRegex(str(self.assertRaises(ConfigurationError, list, records)), says)
 
 
 class ShellTests(CommandLineTestCase):
@@ -229,7 +257,8 @@ class ShellTests(CommandLineTestCase):
                 return dict.fromkeys(values, 1)
 
         async def main():
-            transfer = Transfer(Source(io.BytesIO(GOOD.encode())), None)
+            transfer = await asyncio.to_thread(transfer_of, GOOD)
+            self.addCleanup(transfer.close)
             writing = Deferred.fromCoroutine(transfer.write(Client(), Printer(False)))
             return await asyncio.wait_for(writing.asFuture(asyncio.get_running_loop()), 10)
 
@@ -244,7 +273,6 @@ class ClusterCommandTestCase(CommandLineTestCase):
         self.cluster = MemoryCluster(1)
         self.cluster.found()
         network = self.cluster.network
-        self.patch(threads, "deferToThread", maybeDeferred)
 
         def run_work(work):
             sys.exit(network.result_of(Deferred.fromCoroutine(work(network.host(CLIENT_IP)))))
@@ -281,11 +309,6 @@ class ImportTests(ClusterCommandTestCase):
         self.assertIn("'note'", err)
         self.assertEqual(self.command("scan")[1], "a\tZoë\n")
 
-    def test_error_says_what_was_written(self):
-        code, _, err = self.command("import", text=GOOD * 1000 + "{}")
-        self.assertEqual(code, 2)
-        self.assertRegex(err, r"\Akvcli: line 1001: .*; 1 key written, .* up to line 1000\n\Z")
-
     def test_key_over_the_limit(self):
         for length, ttl, options in product((5000, 70_000), (None, 9), ([], ["--dry-run"])):
             line = json.dumps({"key": "k" * length, "value": "", "ttl_seconds": ttl})
@@ -299,16 +322,22 @@ class ImportTests(ClusterCommandTestCase):
         self.assertEqual((code, json.loads(out)["written"]), (4, 2))
         self.assertIn("2 keys written; any of the lines 2 to 4 may be written", err)
 
-    def test_ctrl_c(self):
-        def read_and_interrupt(read):
-            chunk = read()
-            if b"last" in chunk:
-                signal.raise_signal(signal.SIGINT)
-            return maybeDeferred(lambda: chunk)
+    def before_second_chunk(self, act):
+        """Import two chunks, and call *act* with the client between them."""
+        write = Transfer._write
 
+        def acting(transfer, client, chunk):
+            if b"last" in chunk:
+                act(client)
+            return write(transfer, client, chunk)
+
+        self.patch(staging, "CHUNK_KEYS", 1)
+        self.patch(Transfer, "_write", acting)
+        return self.command("import", text=GOOD + '{"key":"last","value":""}')
+
+    def test_ctrl_c(self):
         self.patch(run, "Interruption", self.interruption)
-        self.patch(threads, "deferToThread", read_and_interrupt)
-        code, _, err = self.command("import", text=GOOD * 1000 + '{"key":"last","value":""}')
+        code, _, err = self.before_second_chunk(lambda _: signal.raise_signal(signal.SIGINT))
         self.assertEqual(code, 5, err)
         self.assertRegex(err, r"\Akvcli: interrupted; . keys? written, .*: repeat the import\n\Z")
 
@@ -320,9 +349,7 @@ class ImportTests(ClusterCommandTestCase):
         for value in ("-1e3", "-.5", "-5.", "-1.5E-3"):
             self.assertEqual(self.command("put", "n", value), (0, "", ""))
             self.assertEqual(self.command("get", "n")[1], f"{value}\n")
-        code, out, err = self.command("batch", text="put n --ttl=5\nget n")
-        self.assertEqual((code, out), (0, "--ttl=5\n"))
-        self.assertIn("line 1: '--ttl=5' is taken as text", err)
+        self.assertEqual(self.command("batch", text="put n --ttl=5")[0], 2)
         self.assertEqual(self.command("batch", text="put n -- --ttl=5"), (0, "", ""))
 
     def test_an_atomic_read_has_ttls(self):
@@ -361,20 +388,6 @@ class ImportTests(ClusterCommandTestCase):
     def test_cluster_fails_halfway(self):
         """Exit code 3 would say that nothing was changed."""
         self.assertEqual(self.command("import", "--peers=10.0.0.9:8001", text=GOOD)[0], 3)
-        clients, make = [], run.Client.__init__
-
-        def remember(client, *arguments, **options):
-            clients.append(client)
-            make(client, *arguments, **options)
-
-        def read_and_close(read):
-            chunk = read()
-            if b"last" in chunk:
-                clients[-1].close()
-            return maybeDeferred(lambda: chunk)
-
-        self.patch(run.Client, "__init__", remember)
-        self.patch(threads, "deferToThread", read_and_close)
-        code, _, err = self.command("import", text=GOOD * 1000 + '{"key":"last","value":""}')
+        code, _, err = self.before_second_chunk(lambda client: client.close())
         self.assertEqual(code, 5, err)
-        self.assertRegex(err, r"up to line 1000; .*: repeat the import\n\Z")
+        self.assertRegex(err, r"up to line 1; .*: repeat the import\n\Z")

@@ -1,15 +1,11 @@
 """``import --missing`` writes in bulk, and overwrites nothing on any kind of node."""
 
-import io
-
-from twisted.internet import threads
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
-from kvtwist.cli.source import Source
 from kvtwist.client import Client
+from tests.cli.data.test_import import transfer_of
 from tests.cli.test_show import Console
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of
@@ -22,11 +18,11 @@ EXISTING = dict.fromkeys(["k0", "k90", "k91", "large"], "new")
 class MissingTests(SynchronousTestCase):
     def single_writes(self, client, network):
         """Import, check the result, and return the number of keys that went one by one."""
-        self.patch(threads, "deferToThread", maybeDeferred)
         add, singles, console = Client.add, [], Console(self)
         self.patch(Client, "add", lambda *given, **named: singles.append(1) or add(*given, **named))
         text = "".join(f"{key}={value}\n" for key, value in VALUES.items())
-        importing = Transfer(Source(io.BytesIO(text.encode())), "env", only_missing=True)
+        importing = transfer_of(text, only_missing=True)
+        self.addCleanup(importing.close)
 
         async def work():
             await client.put_many(EXISTING)

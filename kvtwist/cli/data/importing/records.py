@@ -1,7 +1,4 @@
-"""Finds the format of the input, and makes a record of each row: key, value, time to live.
-
-A field is used, or is known to mean nothing in another cluster, or gets a note.
-"""
+"""Finds the format of the input, and makes a record of each row: key, value, time to live."""
 
 from __future__ import annotations
 
@@ -10,36 +7,37 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from kvtwist.cli.data.importing.env_rows import env_rows
-from kvtwist.cli.data.importing.flat_rows import flat_if_detected, flat_rows, is_failure
-from kvtwist.cli.data.importing.json_rows import Number, json_rows, json_text
-from kvtwist.cli.data.importing.other_formats import advice, other_format
-from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
-from kvtwist.cli.data.importing.table_rows import ETCD_HINT, numbered, table_rows
+from kvtwist.cli.data.importing.document import HEAD_LETTERS, Document, Row, filled, plain_name
+from kvtwist.cli.data.importing.env_rows import ASSIGNMENT, OTHER_FORMATS, env_rows, is_named_env
+from kvtwist.cli.data.importing.json_rows import json_rows, json_text
+from kvtwist.cli.data.importing.table_rows import find_layout, table_rows
 from kvtwist.cli.quantities import ttl_seconds
-from kvtwist.cli.source import Source, bad_input
+from kvtwist.cli.source import bad_input
 from kvtwist.core.text import excerpt
-from kvtwist.errors import ConfigurationError
 
-_JSON_START: Final = re.compile(r'\s*(\[|\{\s*["}])')
-_MAYBE_THOUSANDS: Final = re.compile(r"\+?[1-9]\d{0,2}\.\d{3}")
-_OWN: Final = frozenset(("key", "key_base64", "value", "value_base64", "ttl_seconds"))
-_CONSUL_INDEXES: Final = frozenset(("createindex", "modifyindex", "lockindex"))
-_CONSUL: Final = _CONSUL_INDEXES | {"key", "value", "flags", "namespace", "partition", "session"}
-_DECODED: Final = {"etcd": "keys and values", "consul": "values"}
-_CONSUL_NOTE: Final = (
-    "the values look like base64, and are stored as written (--format=json confirms that, and "
-    "--format=consul decodes them)"
+_JSON_START: Final = re.compile(
+    r'(?:\s*+(?://|/\*|#).*+)*+\s*+(\[(?![^\W\d][^"]*\])|\{\s*(["}/#]|$))'
+)
+"""JSON has no comments, but its parser explains that best. ``[name]`` is a section or a title."""
+_OF_ONE_STORE: Final = frozenset(
+    ("version", "createrevision", "modrevision", "createindex", "modifyindex", "lockindex")
+)
+_LIFETIME: Final = re.compile(
+    r"p?ttl.*|.*ttl|expir.*|(timetolive|lifetime|maxage|validuntil).*|lease|session"
+)
+_UNKNOWN_FORMAT: Final = (
+    "expected JSON, NAME=VALUE, or a header with the columns key and value (two columns without a "
+    f"header need --format=csv or tsv; etcdctl get needs -w json; {OTHER_FORMATS})"
 )
 
 _Fields = dict[str, Any]
-"""By `plain_name`. A function removes those that it has used."""
+"""A function removes those that it has used."""
 
 
 class Record(NamedTuple):
-    """What to write, and its `Row.place`.
+    """What to write, and its place in the input.
 
-    :ivar flags: Consul's.
+    :ivar flags: Consul's, as decimal digits. Empty for none.
     :ivar is_tagged: the key's hash tag is part of the HTTP proxy's ``--prefix``.
     """
 
@@ -47,235 +45,139 @@ class Record(NamedTuple):
     value: bytes
     ttl_seconds: float | None
     place: str
-    flags: int = 0
+    flags: str = ""
     is_tagged: bool = False
 
 
-class _ConsulHint:
-    """``consul kv import`` needs no ``flags``, so `_guess` misses files that people write for it.
-    All their values are base64, and as a rule some decode to text."""
-
-    def __init__(self) -> None:
-        self._may_fit = True
-        self._place: str | None = None
-
-    def see(self, fields: _Fields, place: str) -> None:
-        is_pair = self._may_fit and fields.keys() == {"key", "value"}
-        data = _from_base64(fields["value"]) if is_pair else None
-        self._may_fit = data is not None
-        if data and self._place is None and _is_encoded_text(data):
-            self._place = place
-
-    def add_to(self, notes: Notes) -> None:
-        if self._may_fit and self._place is not None:
-            notes.add(self._place, _CONSUL_NOTE)
-
-
-def read_records(source: Source, notes: Notes, format_: str | None = None) -> Iterator[Record]:
-    """:param format_: a choice of ``--format``.
-    :raises ConfigurationError: at the first line that cannot be used.
-    """
-    other = None if format_ else other_format(source.suffix, source.peek(4096))
-    try:
-        yield from _records(source, notes, format_)
-    except ConfigurationError as error:
-        if other is None or {*notes.formats} - {"env"}:
-            raise
-        cause = str(error).replace(ETCD_HINT, "")
-        raise ConfigurationError(f"{cause}; {advice(other)}") from error
-    if other is not None and "env" in notes.formats:
-        notes.add(1, f"read as a .env file (--format=env confirms that), but {advice(other)}")
-
-
-def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Record]:
-    guessed: dict[str, bool] = {}
-    hint_at_consul = _ConsulHint()
-    for row in _rows(source, notes, format_):
-        fields, names = _fields(row, notes)
-        kind = row.format or format_ or _guess(fields, guessed)
-        if kind not in notes.formats:
-            notes.formats.append(kind)
-            if format_ is None and kind in _DECODED:
-                notes.add(row.place, _decoding_note(kind, row))
-        if format_ is None and kind == "json":
-            hint_at_consul.see(fields, row.place)
+def read_records(document: Document) -> Iterator[Record]:
+    """:raises ConfigurationError: at the first doubt. That may come after the last record."""
+    place, has_value = "", False
+    for place, fields in _unless_encoded(document, _rows(document)):
+        has_value = has_value or "value" in fields
+        key = fields.get("key")
         try:
-            record = {"etcd": _of_etcd, "consul": _of_consul}.get(kind, _own)(fields, row, notes)
-        except ValueError as error:
-            raise _refusal(row, str(error), kind, format_) from error
-        except RecursionError:
-            raise row.bad("nested too deeply") from None
-        for name in fields:
-            is_ttl = name.startswith(("ttl", "expir", "timetolive"))
-            hint = ", so the key never expires (a time to live is ttl_seconds)"
-            has_hint = is_ttl and record.ttl_seconds is None
-            notes.ignore(row.place, excerpt(names[name], 40) + hint * has_hint)
-        if row.delimiter and "key" in names and _has_outer_space(record.key):
-            notes.add(row.place, "the key begins or ends with a space, which is stored with it")
-        yield record
-    hint_at_consul.add_to(notes)
+            yield _record(document, place, fields)
+        except (ValueError, RecursionError) as error:
+            cause = "nested too deeply" if isinstance(error, RecursionError) else str(error)
+            about = f"key {excerpt(key, 40)}: " if isinstance(key, str) else ""
+            raise bad_input(place, about + cause) from None
+    if place and document.format == "etcd" and not has_value:
+        cause = "no key has a value, as after etcdctl get --keys-only"
+        document.doubt("damage", place, cause, "stores empty values")
 
 
-def _rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
-    if format_ == "env":
-        return env_rows(source, numbered(source, notes), notes)
-    is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
-    if not is_json:
-        return table_rows(source, notes, format_)
-    objects = json_rows(source, notes, format_)
-    if format_ is None:
-        return flat_if_detected(objects)
-    return flat_rows(objects) if format_ == "flat" else objects
+def _rows(document: Document) -> Iterator[Row]:
+    head = document.head()
+    start = "".join(head)
+    if not start.strip() and len(start) < HEAD_LETTERS:
+        return iter(())
+    if document.format not in (None, "csv", "tsv"):
+        return (env_rows if document.format == "env" else json_rows)(document, head)
+    if document.format is None and _JSON_START.match(start):
+        return json_rows(document, head)
+    statements = (each for each in filled(head) if not each[1].lstrip().startswith("#"))
+    number, line = next(statements, (1, ""))
+    may_be_env = document.format is None and (not line or ASSIGNMENT.match(line))
+    if not (may_be_env and is_named_env(document.name)) and (layout := find_layout(document, head)):
+        return table_rows(document, head, layout)
+    if may_be_env:
+        return env_rows(document, head)
+    raise bad_input(number, _UNKNOWN_FORMAT)
 
 
-def _refusal(row: Row, cause: str, kind: str, format_: str | None) -> ConfigurationError:
-    """The error for a row that gives no record, with a hint at the format that may fit."""
-    names = {plain_name(name[:100]) for name, _ in row.fields}
-    is_keyless = kind in ("json", "jsonl") and not names & {"key", "keybase64"}
-    if is_keyless and is_failure(row):
-        message = json_text(row.fields[1][1])[:300]
-        hint = "if these are your own keys, pass --format=flat"
-        return bad_input(
-            row.place, f"the command that wrote the input has failed: {message} ({hint})"
-        )
-    if format_ and "kvs" in names:
-        cause += " (a response of etcd needs --format=etcd)"
-    elif is_keyless and names:
-        cause += " (--format=flat makes a key of each member)"
-    elif kind != "json" and not (row.format or format_):
-        cause += f" (read as {kind}: --format=json reads it as text)"
-    return row.bad(cause)
+def _unless_encoded(document: Document, rows: Iterator[Row]) -> Iterator[Row]:
+    """Refuse JSON that may be etcd's or Consul's. ``consul kv import`` needs no ``flags``, so the
+    only sign of a file for it may be that all values are base64, and some decode to text."""
+    advice = "may be base64: --format={} decodes it, and --format=json stores it as written"
+    may_be_consul, text_at = True, None
+    for place, fields in rows:
+        if document.format == "json" and not document.is_format_given:
+            if "modrevision" in fields and _from_base64(fields.get("key")) is not None:
+                raise bad_input(place, f"the key {advice.format('etcd')}")
+            if "flags" in fields and _from_base64(fields.get("value")):
+                raise bad_input(place, f"the value {advice.format('consul')}")
+            if may_be_consul:
+                data = None if "version" in fields else _from_base64(fields.get("value"))
+                may_be_consul = data is not None
+                text_at = text_at or (place if data and _is_encoded_text(data) else None)
+        yield place, fields
+    if may_be_consul and text_at:
+        raise bad_input(text_at, f"the value {advice.format('consul')}")
 
 
 def _is_encoded_text(decoded: bytes) -> bool:
     """Words such as ``true`` are valid base64, and many of four letters even decode to text."""
+    text = decoded.decode(errors="surrogateescape")
+    return len(decoded) != 3 and re.sub(r"[\t\r\n]", "", text).isprintable()
+
+
+def _record(document: Document, place: str, fields: _Fields) -> Record:
+    if "key" not in fields and "keybase64" not in fields:
+        raise ValueError(_why_keyless(place, fields, document.format))
+    if document.format == "etcd":  # it leaves out an empty value
+        fields["keybase64"] = fields.pop("key", None)
+        fields["valuebase64"] = fields.pop("value", "")
+    elif document.format == "consul" and "value" in fields:  # the HTTP API has null for empty
+        fields["valuebase64"] = "" if (text := fields.pop("value")) is None else text
+        fields["consulflags"] = fields.pop("flags", None)
+    key, value = _bytes(fields, "key"), _bytes(fields, "value")
+    if not fields:
+        return Record(key, value, None, place)
     try:
-        return len(decoded) != 3 and re.sub(r"[\t\r\n]", "", decoded.decode()).isprintable()
-    except UnicodeDecodeError:
-        return False
+        ttl = _text(fields.pop("ttlseconds", None)).strip()
+        seconds = ttl_seconds(ttl) if ttl else None
+    except ValueError:
+        raise ValueError("its ttl_seconds is no time to live, such as 90 or 1.5h") from None
+    flags = _text(fields.pop("consulflags", None)).lstrip("0")
+    if flags and not (re.fullmatch("[0-9]{1,20}", flags) and int(flags) < 1 << 64):
+        cause = "Consul's flags are not an unsigned integer of 64 bits"
+        document.doubt("lost-flags", place, cause, "leaves them out")
+        flags = ""
+    is_tagged = _text(fields.pop("consultagged", None)).lower() == "true"
+    for name, other in fields.items():
+        if name not in _OF_ONE_STORE and other not in (None, False, "", "0", b"0"):
+            _leave_out(document, place, name, other, has_ttl=seconds is not None)
+    return Record(key, value, seconds, place, flags, is_tagged)
 
 
-def _has_outer_space(key: bytes) -> bool:
-    text = key.decode(errors="replace")
-    return text != text.strip()
-
-
-def _decoding_note(kind: str, row: Row) -> str:
-    other = ", and --format=json stores them as written" * (row.format is None)
-    return (
-        f"taken for an export of {kind}, so {_DECODED[kind]} are decoded from base64 "
-        f"(--format={kind} confirms that{other})"
-    )
-
-
-def _fields(row: Row, notes: Notes) -> tuple[_Fields, dict[str, str]]:
-    """The values, and the names as written. Of two with one name the later wins, but the spelling
-    of ``kvcli export`` wins over others."""
-    fields: _Fields = {}
-    names: dict[str, str] = {}
-    for written, value in row.fields:
-        name = plain_name(written[:100])
-        if name in names:
-            loses = names[name] in _OWN and written not in _OWN
-            notes.ignore(row.place, f"{excerpt(written if loses else names[name], 40)} (repeated)")
-            if loses:
-                continue
-        fields[name], names[name] = value, written
-    return fields, names
-
-
-def _guess(fields: _Fields, guessed: dict[str, bool]) -> str:
-    """The format of a JSON object. The first one with the fields of etcd or Consul decides for all
-    such: a text that happens to be base64 must not be decoded among others that are not."""
-    if {"createrevision", "modrevision"} <= fields.keys():
-        kind, sample = "etcd", fields.get("key")
-    elif isinstance(fields.get("flags"), Number) and fields.keys() <= _CONSUL:
-        kind, sample = "consul", fields.get("value") or ""
+def _leave_out(document: Document, place: str, name: str, value: Any, has_ttl: bool) -> None:
+    if not has_ttl and _LIFETIME.fullmatch(plain_name(name)) and value not in ("-1", b"-1"):
+        cause = f"{excerpt(name, 40)} would be lost: give the time to live as ttl_seconds"
+        document.doubt("lost-ttls", place, cause, "stores keys that never expire")
+    elif name == "flags" and _text(value).isdigit():
+        cause = "the field flags would be lost: name it consul_flags if it is Consul's"
+        document.doubt("lost-flags", place, cause, "leaves it out")
     else:
-        return "json"
-    if kind not in guessed:
-        guessed[kind] = _from_base64(sample) is not None
-    return kind if guessed[kind] else "json"
+        document.note(place, f"ignored the field {excerpt(name, 40)}")
 
 
-def _own(fields: _Fields, row: Row, notes: Notes) -> Record:
-    """The fields of ``kvcli export``."""
-    key, value = _text_or_base64(fields, "key"), _text_or_base64(fields, "value")
-    fields.pop("version", None)
-    ttl = fields.pop("ttlseconds", None)
+def _why_keyless(place: str, fields: _Fields, format_: str | None) -> str:
+    if [*fields][:2] == ["error", "message"]:
+        return "the command that wrote the input has failed (if these are keys, pass --format=flat)"
+    if "kvs" in fields and format_ != "etcd":
+        return "it has no key (a response of etcd needs --format=etcd)"
+    may_be_flat = place.isdigit() and format_ in ("json", "jsonl")
+    return "it has no key" + " (--format=flat makes a key of each member)" * may_be_flat
+
+
+def _bytes(fields: _Fields, name: str) -> bytes:
+    """The opposite of `kvtwist.cli.show.json_of`."""
+    value, encoded = fields.pop(name, None), fields.pop(f"{name}base64", None)
+    if (value is None) == (encoded is None):
+        cause = f"its {name} is missing or null"
+        raise ValueError(cause if value is None else f"it has both {name} and {name}_base64")
     try:
-        text = ttl if isinstance(ttl, str) else json_text(ttl)
-        seconds = None if ttl is None or not text.strip() else ttl_seconds(text)
-        if type(ttl) is str and _MAYBE_THOUSANDS.fullmatch(ttl.strip()):
-            _doubt_point(ttl.strip(), row, notes)
-    except ValueError as error:
-        raise ValueError(f"ttl_seconds {error}") from error
-    flags = _flags(fields.pop("consulflags", "0"), key, row, notes)
-    is_tagged = fields.pop("consultagged", None) in (True, "true")
-    return Record(key, value, seconds, row.place, flags, is_tagged)
-
-
-def _flags(given: object, key: bytes, row: Row, notes: Notes) -> int:
-    if given in ("0", ""):
-        return 0
-    if isinstance(given, str) and re.fullmatch("[0-9]{1,20}", given) and int(given) < 1 << 64:
-        return int(given)
-    notes.ignore_flags(row.place, key, "they are not an unsigned integer of 64 bits")
-    return 0
-
-
-def _doubt_point(ttl: str, row: Row, notes: Notes) -> None:
-    """Where spreadsheets save with semicolons, ``3.600`` is an hour. Elsewhere it may be one."""
-    if row.delimiter == ";":
-        raise ValueError(f"{ttl!r} is ambiguous: write {ttl.replace('.', '')} or {ttl}s")
-    notes.add(row.place, "the point in ttl_seconds is read as a decimal point: 3.600 is 3.6 s")
-
-
-def _of_etcd(fields: _Fields, row: Row, notes: Notes) -> Record:
-    key = _base64(fields, "key")
-    if "value" not in fields:  # etcd leaves out empty fields
-        notes.add(row.place, "no value, so the key is stored empty (or was it --keys-only?)")
-        fields["value"] = ""
-    if fields.pop("lease", "0") != "0":
-        notes.add(row.place, "the key has a lease, whose time is not exported: it never expires")
-    for name in ("createrevision", "modrevision", "version"):
-        fields.pop(name, None)
-    return Record(key, _base64(fields, "value"), None, row.place)
-
-
-def _of_consul(fields: _Fields, row: Row, notes: Notes) -> Record:
-    key = _text_or_base64(fields, "key")
-    flags = _flags(fields.pop("flags", "0"), key, row, notes)
-    if fields.get("value", "") is None:  # an empty value in the HTTP API
-        fields["value"] = ""
-    for name in _CONSUL_INDEXES:
-        fields.pop(name, None)
-    return Record(key, _base64(fields, "value"), None, row.place, flags)
-
-
-def _text_or_base64(fields: _Fields, name: str) -> bytes:
-    """The opposite of `kvtwist.cli.show.json_of`. Other JSON than a string gives its text."""
-    value = fields.get(name)
-    if type(value) is not str and fields.get(f"{name}base64") is not None:
-        if value is None:
-            fields.pop(name, None)
-        return _base64(fields, f"{name}base64")
-    if value is None:
-        raise ValueError(f"its {name} is null" if name in fields else f"it has no {name}")
-    del fields[name]
-    try:
-        return (value if isinstance(value, str) else json_text(value)).encode()
+        data = _text(value).encode() if encoded is None else _from_base64(encoded)
     except UnicodeEncodeError:
         raise ValueError(f"its {name} has half a surrogate pair") from None
-
-
-def _base64(fields: _Fields, name: str) -> bytes:
-    if name not in fields:
-        raise ValueError(f"it has no {name}")
-    data = _from_base64(fields.pop(name))
     if data is None:
-        raise ValueError(f"its {name.replace('base64', '_base64')} is not base64")
+        raise ValueError(f"its {name} is not base64")
     return data
+
+
+def _text(value: Any) -> str:
+    """Other JSON than a string or null gives its text."""
+    return value if type(value) is str else "" if value is None else json_text(value)
 
 
 def _from_base64(text: object) -> bytes | None:

@@ -1,29 +1,30 @@
-"""Reads CSV and TSV as spreadsheets save them. The header tells the delimiter and the columns.
-
-Text without a header may be a ``.env`` file, and is handed on if it begins like one.
-"""
+"""Reads CSV and TSV as spreadsheets save them. The header tells the delimiter and the columns."""
 
 from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from kvtwist.cli.data.importing.env_rows import ASSIGNMENT, env_rows
-from kvtwist.cli.data.importing.json_rows import COMMENT_MARKS, NO_COMMENTS
-from kvtwist.cli.data.importing.rows import NO_LINE_BREAK, Notes, Row, plain_name
-from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
+from kvtwist.cli.data.importing.document import (
+    HEAD_LETTERS,
+    STORED,
+    Document,
+    Row,
+    check_unique,
+    filled,
+    plain_name,
+    roles,
+)
+from kvtwist.cli.data.importing.env_rows import ASSIGNMENT
+from kvtwist.cli.source import bad_input
 
 TITLE_LINES_MAX: Final = 20
 """The header is looked for in so many lines that are not blank."""
-ETCD_HINT: Final = " (etcdctl get needs -w json)"
-_HEADER_LETTERS_MAX: Final = 1 << 16
-_SEPARATOR: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
-_SYNONYMS: Final = {"keys": "key", "name": "key", "values": "value", "val": "value"}
-_STORED: Final = ("key", "value", "ttlseconds", "consulflags", "consultagged")
-_NUL_RUN: Final = "\0" * 8
+_SEPARATOR: Final = re.compile(r'"?sep=([^"\r\n])"?[,;\t]*\s*', re.IGNORECASE)
+_ESCAPE: Final = re.compile(r"\\[\\NZabfnrtuvx0-7]")
 _TOTAL: Final = re.compile(
     r"\W*((grand|sub)[ -]?)?(totals?|totale|totaal|sum|summe|suma|somme|gesamt(summe|ergebnis)?)"
     r"( (general|général|result|sum))?( ?\(.*\))?\W*",
@@ -31,249 +32,142 @@ _TOTAL: Final = re.compile(
 )
 _AMOUNT: Final = re.compile(r"\s*|=.*|\D{0,4}\d[\d\W]*\D{0,8}")
 
-_Line = tuple[int, str]
 
+class Layout(NamedTuple):
+    """:ivar start: the number of lines before the first row.
+    :ivar header: as it is written; empty if there is none."""
 
-class _Layout(NamedTuple):
     delimiter: str
-    names: list[str]
-    is_padded: bool = False
-    """Whether spaces follow the delimiters of the header. Only then are they no part of a cell."""
+    start: int
+    header: str = ""
 
 
-def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
-    """:param format_: with ``csv`` or ``tsv``, a table of two columns needs no header.
-    :raises ConfigurationError: at the first line that does not fit.
-    """
+def find_layout(document: Document, head: list[str]) -> Layout | None:
+    """Only ``--format`` makes a table of two columns without a header."""
     csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
-    lines = numbered(source, notes)
-    layout, read_ahead = _find_layout(lines, notes, format_, source.suffix == ".env")
-    if layout is None:
-        yield from env_rows(source, chain(read_ahead, lines), notes)
-        return
-    yield from _noting_total(_data_rows(source, chain(read_ahead, lines), layout, notes), notes)
-
-
-def _data_rows(
-    source: Source, lines: Iterable[_Line], layout: _Layout, notes: Notes
-) -> Iterator[Row]:
-    names, kind = layout.names, "tsv" if layout.delimiter == "\t" else "csv"
-    first_names = {_role(names[0]), *_SYNONYMS}
-    needed = 1 + max(at for at, name in enumerate(names) if _role(name) in ("key", "value"))
-    named = 1 + max(at for at, name in enumerate(names) if name)
-    for number, cells, written, is_open in _cells(source, lines, layout):
-        if not "".join(cells).strip():
-            continue
-        if _role(cells[0][:100]) in first_names and _names(cells) == names:
-            notes.add(number, "skipped a repeated header")
-        elif len(cells) < needed or any(map(str.strip, cells[len(names) :])):
-            cause = f"expected {len(names)} cells and found {len(cells)}"
-            hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
-            if ASSIGNMENT.match(written):
-                hint += " (a .env file needs --format=env)"
-            raise bad_input(number, cause + hint, written)
-        else:
-            if len(cells) < named:
-                notes.damage.add(number, f"the row has fewer cells than the header's {named}")
-            elif is_open and number > 1 and _ends_in_stored_cell(names, cells):
-                notes.damage.add(number, NO_LINE_BREAK)
-            yield Row(str(number), _fields(names, cells), written, kind, layout.delimiter)
-
-
-def _noting_total(rows: Iterator[Row], notes: Notes) -> Iterator[Row]:
-    """A row that looks like a total waits until it is known whether it is the last."""
-    total = None
-    for index, row in enumerate(rows):
-        if total is not None:
-            yield total
-        total = row if index and _is_like_total(row) else None
-        if total is None:
-            yield row
-    if total is not None:
-        advice = "remove it, or move it up if it is a key"
-        notes.damage.add(total.place, f"the last row looks like a total ({advice})")
-        yield total
-
-
-def numbered(source: Source, notes: Notes) -> Iterator[_Line]:
-    """Yield the lines with their numbers, and note the NUL bytes that a crash leaves in a file."""
-    for line in source.lines():
-        if line.endswith("\0") or _NUL_RUN in line:
-            notes.damage.add(source.line - 1, "it has NUL bytes, so the file may be damaged")
-        yield source.line - 1, line
-
-
-def _ends_in_stored_cell(names: list[str], cells: list[str]) -> bool:
-    return len(cells) <= len(names) and _role(names[len(cells) - 1]) in _STORED
-
-
-def _is_like_total(row: Row) -> bool:
-    for name, cell in row.fields:
-        if plain_name(name) == "key" and _TOTAL.fullmatch(cell[:100]):
-            values = (value for other, value in row.fields if _role(other) == "value")
-            return any(_AMOUNT.fullmatch(each[:100]) for each in values)
-    return False
-
-
-def _find_layout(
-    lines: Iterator[_Line], notes: Notes, format_: str | None, is_named_env: bool
-) -> tuple[_Layout | None, list[_Line]]:
-    """Read up to the header. Without one, also return the lines that were read. A ``.env`` file has
-    no layout."""
-    delimiters = "\t" if format_ == "tsv" else ",;\t|"
-    seen: list[_Line] = []
-    filled: list[_Line] = []
-    separator: list[_Line] = []
-    length = 0
-    for number, line in lines:
-        if not filled and (found := _SEPARATOR.fullmatch(line)):
-            delimiters, separator = found[1], [(number, line)]
-            continue
-        is_of_env = is_named_env and not format_ and ASSIGNMENT.match(line)
-        if not is_of_env and (layout := _header(line, delimiters)):
-            check_decoded(line, number)
-            _note_header((number, line), filled, notes)
-            return layout, []
-        if line.strip(' ,;"\t\r\n'):
-            filled.append((number, line))
-        if filled:
-            seen.append((number, line))
-            length += len(line)
-        if len(filled) == TITLE_LINES_MAX or length > _HEADER_LETTERS_MAX:
-            break
-    if not filled:
-        return _Layout(",", ["key", "value"]), []
-    if format_ is None and (statements := _env_statements(seen, lines)):
-        return None, separator + statements  # there, SEP=, is an assignment
-    return _without_header(filled, delimiters, notes, format_), seen
-
-
-def _note_header(header: _Line, titles: list[_Line], notes: Notes) -> None:
-    for number, _ in titles:
-        notes.add(number, "skipped text above the header")
-    if ASSIGNMENT.match(header[1]):
-        notes.add(header[0], "taken for a header: a .env file needs --format=env")
-
-
-def _without_header(
-    filled: list[_Line], delimiters: str, notes: Notes, format_: str | None
-) -> _Layout:
-    if format_ is None:
-        _refuse_commented_json(filled)
-    elif all(ASSIGNMENT.match(line) for _, line in filled):
-        notes.add(filled[0][0], "this looks like a .env file, which needs --format=env")
-    delimiter = _delimiter_without_header(*filled[0], delimiters, format_)
-    notes.add(filled[0][0], "there is no header, so this line is a key and its value")
-    return _Layout(delimiter, ["key", "value"])
-
-
-def _env_statements(seen: list[_Line], lines: Iterator[_Line]) -> list[_Line]:
-    """The lines that were read, without the comments at the top, however many those are. Empty if
-    they are not of a ``.env`` file."""
-    for number, line in chain(seen, lines):
-        if line.strip() and not line.lstrip().startswith("#"):
-            later = [each for each in seen if each[0] > number]
-            return [(number, line), *later] if ASSIGNMENT.match(line) else []
-    return []
-
-
-def _refuse_commented_json(filled: list[_Line]) -> None:
-    if any(line.lstrip().startswith(("{", "[")) for _, line in filled):
-        for number, line in filled[:2]:
-            if line.lstrip("{ \t").startswith(COMMENT_MARKS):
-                raise bad_input(number, f"not JSON ({NO_COMMENTS})", line)
-
-
-def _delimiter_without_header(number: int, line: str, delimiters: str, format_: str | None) -> str:
+    delimiters = "\t" if document.format == "tsv" else ",;\t|"
+    lines = [*islice((x for x in filled(head) if x[1].strip(' ,;"\t\r\n')), TITLE_LINES_MAX)]
+    if lines and (found := _SEPARATOR.fullmatch(lines[0][1])):
+        delimiters, lines = found[1], lines[1:]
+    for index, (number, line) in enumerate(lines):
+        for delimiter in delimiters if document.format or not ASSIGNMENT.match(line) else "":
+            if _is_header(_split(line[:HEAD_LETTERS], delimiter)):
+                layout = Layout(delimiter, number, line)
+                if index:
+                    _skip_title(document, *lines[index - 1], layout)
+                return layout
+    if not (document.format and lines):
+        return Layout(delimiters[0], len(head)) if document.format else None
+    number, line = lines[0]
+    document.check_items(max(map(line.count, delimiters)), number)
     fitting = [each for each in delimiters if len(_split(line, each)) == 2]
-    if format_ is not None and len(fitting) > 1:
-        likely = fitting[-1]  # a comma is the likeliest to be part of a cell
-        advice = "pass --format=tsv" if likely == "\t" else f"begin with the line 'sep={likely}'"
-        choices = " or ".join(map(repr, fitting))
-        raise bad_input(
-            number, f"the delimiter is ambiguous, {choices} ({advice}, or add a header)", line
-        )
-    if format_ is None or not fitting:
-        expected = "a header with the columns key and value"
-        if format_ is None:
-            expected = f'JSON such as {{"key": "a", "value": "b"}}, NAME=VALUE, or {expected}'
-            if fitting:
-                expected += " (two columns without a header need --format=csv or tsv)"
-            else:
-                expected += ETCD_HINT
-        raise bad_input(number, f"expected {expected}", line)
-    return fitting[0]
+    if len(fitting) != 1:
+        cause = "the delimiter is ambiguous: add" if fitting else "expected two cells, or"
+        raise bad_input(number, f"{cause} a header with the columns key and value")
+    document.note(number, "there is no header, so this line is a key and its value")
+    return Layout(fitting[0], number - 1)
 
 
-def _header(line: str, delimiters: str) -> _Layout | None:
-    if len(line) > _HEADER_LETTERS_MAX:
-        return None
-    for delimiter in delimiters:
-        names = _names(_split(line, delimiter))
-        if {"key", "value"} <= {*map(_role, names)}:
-            return _Layout(delimiter, names, f"{delimiter} " in line)
-    return None
+def _skip_title(document: Document, number: int, line: str, layout: Layout) -> None:
+    """*line* is the last with text above the header. Sorting a file moves rows there."""
+    names, cells = roles(_split(layout.header, layout.delimiter)), _split(line, layout.delimiter)
+    fields = dict(zip(names, cells, strict=False))
+    is_pair = (
+        re.fullmatch(r"\S*[^\s:]", fields.get("key", "")) and fields.get("value", "")[:1].strip()
+    )
+    if is_pair and number + 1 == layout.start and len(cells) == len(names):
+        document.doubt("damage", number, "this looks like a row above the header", "skips it")
+    document.note(number, "skipped the text above the header")
 
 
-def _split(line: str, delimiter: str) -> list[str]:
-    return next(csv.reader([line], delimiter=delimiter), [])
+def table_rows(document: Document, head: list[str], layout: Layout) -> Iterator[Row]:
+    document.format = "tsv" if layout.delimiter == "\t" else "csv"
+    header = [*map(str.strip, _split(layout.header, layout.delimiter))] or ["key", "value"]
+    while not header[-1]:
+        header.pop()
+    names, first_name = roles(tuple(header)), {"key", "value", plain_name(header[0])}
+    check_unique(layout.start, names)
+    needed = 1 + max(
+        at for at, name in enumerate(names) if name.removesuffix("base64") in ("key", "value")
+    )
+    count, line, fields = 0, 0, {}
+    for number, cells, written in _cells(document, head, layout):
+        if cells[0][:100].strip('\ufeff "').lower() in first_name and _is_header(tuple(cells)):
+            if [*map(plain_name, cells[: len(header)])] == [*map(plain_name, header)]:
+                continue  # of a file that was appended
+            document.doubt("damage", number, "this looks like another header", "stores it")
+        if len(cells) < needed or any(map(str.strip, cells[len(names) :])):
+            hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
+            raise bad_input(number, f"expected {len(names)} cells and found {len(cells)}{hint}")
+        if len(cells) < len(names):
+            cause = f"the row has fewer cells than the header's {len(names)}"
+            document.doubt("damage", number, cause, "takes the others as empty")
+        fields = {name: cell for name, cell in zip(names, cells, strict=False) if cell}
+        if "valuebase64" not in fields:
+            fields.setdefault("value", "")
+        _check_cells(document, number, fields, written, layout)
+        count, line = count + 1, number
+        yield str(line), {**fields}
+    key, value = (fields.get(name, "")[:100] for name in ("key", "value"))
+    if count > 1 and _TOTAL.fullmatch(key) and _AMOUNT.fullmatch(value):
+        document.doubt("damage", line, "the last row looks like a total", "stores it")
 
 
-def _names(cells: list[str]) -> list[str]:
-    """The column names in a header. A synonym counts only if the proper name is missing."""
-    names = [cell[:100].removeprefix(BOM).strip() for cell in cells]
-    roles = {*map(_role, names)}
-    synonyms = {name: role for name, role in _SYNONYMS.items() if role not in roles}
-    return [synonyms.get(name.lower(), name) for name in names]
+def _check_cells(
+    document: Document, line: int, fields: dict[str, str], written: str, layout: Layout
+) -> None:
+    if (key := fields.get("key", "")) != key.strip():
+        document.doubt("spaces", line, "the key begins or ends with a space", "stores it so")
+    if re.fullmatch(r"\s*\+?[1-9]\d{0,2}\.\d{3}\s*", fields.get("ttlseconds", "")):
+        cause = "ttl_seconds such as 3.600 is ambiguous: write 3600 or 3.600s"
+        document.doubt("decimals", line, cause, "reads a decimal point")
+    if "\\" not in written and '"' not in written:
+        return
+    # Databases and `kvcli scan` write TSV with escapes, in which a quote is a part of the value.
+    # A spreadsheet quotes either all text, or only a cell that needs it.
+    is_tsv = layout.delimiter == "\t" and '"' not in layout.header
+    for cell in filter(None, map(fields.get, STORED)):
+        if cell == "\\N" or (is_tsv and _ESCAPE.search(cell)):
+            cause = r"\n, \\, \N or the like may be a database's escape: export CSV or JSON instead"
+            document.doubt("escapes", line, cause, "stores backslashes as written")
+    if is_tsv and re.search(r'(^|\t)"[^",;\t\r\n]*"(\t|\r?$)', written):
+        cause = "the quotes around a cell may be a part of it: export CSV or JSON instead"
+        document.doubt("escapes", line, cause, "removes them")
 
 
-def _role(name: str) -> str:
-    return plain_name(name).removesuffix("base64")
+def _is_header(cells: tuple[str, ...]) -> bool:
+    return {"key", "value"} <= {name.removesuffix("base64") for name in roles(cells)}
 
 
-def _fields(names: list[str], cells: list[str]) -> list[tuple[str, str]]:
-    """Empty cells are left out, but for an empty value."""
-    pairs = [*zip(names, cells, strict=False)]
-    fields = [(name, cell) for name, cell in pairs if cell]
-    has_value = any(_role(name) == "value" for name, _ in fields)
-    return fields if has_value else [*fields, ("value", "")]
-
-
-def _ends_in_quoted_cell(line: str, cell: str) -> bool:
-    """In a bare cell, such as ``5"``, a quote is text. A quoted cell is written with more quotes at
-    its end than it has."""
-    return len(line) - len(line.rstrip('"')) > len(cell) - len(cell.rstrip('"'))
+def _split(line: str, delimiter: str) -> tuple[str, ...]:
+    return tuple(next(csv.reader([line], delimiter=delimiter), []))
 
 
 def _cells(
-    source: Source, lines: Iterable[_Line], layout: _Layout
-) -> Iterator[tuple[int, list[str], str, bool]]:
-    """The cells of each row, with the number and the start of its first line, and whether it ends
-    without a line break or a closing quote."""
-    first, written, length, last = 0, "", 0, ""
+    document: Document, head: list[str], layout: Layout
+) -> Iterator[tuple[int, list[str], str]]:
+    """Each row that is not empty, with the number and the text of its first line."""
+    first, written, letters, items = 0, "", 0, 0
 
-    def texts() -> Iterator[str]:
-        nonlocal first, written, length, last
-        for number, line in lines:
-            check_decoded(line, number)
-            if length:
-                source.check_length(length + len(line), first)
-            else:
-                first, written = number, line[:200]
-            length, last = length + len(line), line
+    def lines() -> Iterator[str]:
+        nonlocal first, written, letters, items
+        rest = chain(head[layout.start :], document.lines())
+        for number, line in enumerate(rest, layout.start + 1):
+            if not letters:
+                first, written = number, line
+            letters, items = letters + len(line), items + line.count(layout.delimiter)
+            document.check_length(letters, first)
+            document.check_items(items, first)
             yield line
 
-    delimiter, _, is_padded = layout
+    is_padded = f"{layout.delimiter} " in layout.header
+    rows = csv.reader(lines(), delimiter=layout.delimiter, skipinitialspace=is_padded, strict=True)
     try:
-        for cells in csv.reader(
-            texts(), delimiter=delimiter, skipinitialspace=is_padded, strict=True
-        ):
-            is_closed = last.endswith(("\n", "\r")) or _ends_in_quoted_cell(last, cells[-1])
-            yield first, cells, written, not is_closed
-            length = 0
+        for cells in rows:
+            letters = items = 0
+            if any(map(str.strip, cells)):
+                yield first, cells, written
     except csv.Error as error:
         is_open = "end of data" in str(error)
         cause = "a quote is not closed" if is_open else 'text follows a closing quote (write "")'
-        raise bad_input(first, cause, written) from error
-    except MemoryError:
-        raise source.too_long_for_memory(first) from None
+        raise bad_input(first, cause) from None
