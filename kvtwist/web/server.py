@@ -119,6 +119,7 @@ class WebRequest(http.Request):
     def _check_size(self, body_bytes: int) -> None:
         if body_bytes > BODY_BYTES_MAX and not self._is_refused:
             self._is_refused = True
+            self.requestHeaders.removeHeader(b"Expect")  # or Twisted would invite the body
             self.channel.transport.write(_TOO_LARGE)
             self.channel.loseConnection()
 
@@ -402,6 +403,11 @@ class _Channel(http.HTTPChannel):
             self.transport.write(_TOO_LARGE)
             self.loseConnection()
             return False
+
+    @override
+    def lineLengthExceeded(self, line: bytes) -> None:
+        self.transport.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        self.loseConnection()
 
     def checkPersistence(self, request: WebRequest, version: bytes) -> bool:
         """Whether the connection stays open after the answer."""

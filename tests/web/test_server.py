@@ -219,7 +219,8 @@ class SiteTests(SynchronousTestCase):
         chunks = b"Transfer-Encoding: chunked\r\n\r\n" + chunk * (BODY_BYTES_MAX // 1024 + 1)
         digits = b"Content-Length: %s\r\n" % (b"9" * 9000)
         absurd = digits + b"\r\n", digits + b"Accept: */*\r\n\r\n"
-        for rest in (length, chunks, length + b"x" * (BODY_BYTES_MAX + 1), *absurd):
+        asking = b"Expect: 100-continue\r\n" + length
+        for rest in (length, chunks, length + b"x" * (BODY_BYTES_MAX + 1), asking, *absurd):
             visitor = Visitor(self.site)
             visitor.send(b"POST /act HTTP/1.1\r\nHost: localhost\r\n" + rest)
             self.assertEqual(visitor.transport.value(), b"HTTP/1.1 413 Payload Too Large\r\n\r\n")
@@ -240,6 +241,7 @@ class SiteTests(SynchronousTestCase):
             visitor = Visitor(self.site)
             visitor.send(data)
             self.assertTrue(visitor.transport.disconnecting, data[:9])
+            self.assertEqual(visitor.transport.value(), b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
     def test_bug(self) -> None:
         """After a bug the other end learns that the log has the reason, and gets no traceback."""
