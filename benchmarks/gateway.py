@@ -51,6 +51,7 @@ def gateway_load(gateways: Nodes, number: int = 0) -> Measure:
             "--timeout=60",
             "--json",
             "bench",
+            "--yes",
             *words,
         )
         ended = subprocess.run(command, capture_output=True, env=environment(), check=True)

@@ -62,7 +62,7 @@ def confirm_deletion(invocation: Invocation, verb: str, amount: Amount) -> None:
     """Count and `confirm`, for a command that does nothing but destroy. Only ``--yes`` waives
     that."""
     if not _has_yes():
-        _demand_terminal(f"{verb} all that matches")
+        _demand_terminal(verb)
         _confirm_amount(invocation, verb, amount)
 
 
@@ -117,7 +117,7 @@ def _mode() -> str:
 
 def _demand_terminal(action: str) -> None:
     if not _can_ask():
-        message = f"this would {action}, and no terminal can confirm that: add --yes"
+        message = f"there is no terminal to ask whether to {action}: add --yes"
         raise click.ClickException(harmless(message))
 
 

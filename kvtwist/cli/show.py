@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import re
 import select
 import shutil
 import sys
@@ -111,19 +110,24 @@ _FIELD_ESCAPES: Final = {ord("\\"): r"\\", ord("\t"): r"\t", ord("\n"): r"\n"} |
 def harmless(text: str) -> str:
     """Replace characters by escapes if they could drive a terminal, or show other letters in a
     false order. Line ends and tabs stay."""
-    return _HARMFUL.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return text if text.isprintable() else text.translate(_ESCAPES)
 
 
-_HARMFUL: Final = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]+")
-"""Control characters, and those that change the direction of the text after them."""
+_CONTROLS: Final = (*range(0x09), *range(0x0B, 0x20), *range(0x7F, 0xA0))
+_REORDERING: Final = (*range(0x202A, 0x202F), *range(0x2066, 0x206A))
+"""The characters that change the direction of the text after them."""
+_ESCAPES: Final = {
+    code: chr(code).encode("unicode_escape").decode() for code in (*_CONTROLS, *_REORDERING)
+}
 
 
 def _is_text(data: bytes) -> bool:
     """Whether *data* is UTF-8 that needs no escapes. Its lines may end with CRLF."""
     try:
-        return not _HARMFUL.search(data.replace(b"\r\n", b"\n").decode())
+        text = data.replace(b"\r\n", b"\n").decode()
     except UnicodeDecodeError:
         return False
+    return harmless(text) == text
 
 
 def json_of(name: str, data: bytes) -> dict[str, str]:

@@ -16,7 +16,7 @@ from kvtwist.cli.data.command import binary_stdin, version_fields
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.extent import reworded
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
-from kvtwist.cli.quantities import ttl_seconds
+from kvtwist.cli.quantities import size_between, ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import without_value
@@ -39,15 +39,24 @@ _FORMS: dict[str, tuple[str, int, tuple[str, ...]]] = {
 _CHECK_COMMANDS, _CHECK_LETTERS = 64, 1 << 16
 """The limits are checked after so many commands, and after each that is so long. A check goes
 through all earlier commands, so one for each line would take seconds."""
+BOX_BYTES_MAX = 33_816_576
+"""That of a node with default limits. Importing it would slow down the start of each command."""
 _TRANSACTION_LINE_BYTES_MAX = "24MiB"
 """Room for a whole transaction in one value, in which quoting makes five bytes of each."""
 
 
 @cli.command(cls=DataCommand)
+@click.option(
+    "--box-bytes-max",
+    type=size_between(1 << 24, 1 << 40),
+    default=BOX_BYTES_MAX,
+    show_default=True,
+    help="Refuse more keys and values than this. Raise it if the nodes' limits are raised.",
+)
 @line_limit_option
 @json_too
 @click.pass_obj
-def batch(invocation: Invocation, line_bytes_max: int) -> None:
+def batch(invocation: Invocation, box_bytes_max: int, line_bytes_max: int) -> None:
     """Run operations on keys with one hash tag atomically.
 
     They come from standard input, one on each line:
@@ -64,7 +73,7 @@ def batch(invocation: Invocation, line_bytes_max: int) -> None:
     as in a shell. In a condition, version 0 means that KEY must not exist, and "any" that it must
     exist. If a condition fails, nothing is changed, and the exit code is 1.
     """
-    operations, conditions = _read(invocation, line_bytes_max, "batch")
+    operations, conditions = _read(invocation, line_bytes_max, "batch", box_bytes_max)
     invocation.run(
         lambda client, printer: carry_out(client, printer, operations, conditions), is_write=True
     )
@@ -98,14 +107,14 @@ def transaction(invocation: Invocation, line_bytes_max: int) -> None:
 
 
 def _read(
-    invocation: Invocation, line_bytes_max: int, kind: str
+    invocation: Invocation, line_bytes_max: int, kind: str, box_bytes_max: int = BOX_BYTES_MAX
 ) -> tuple[list[KeyOperation], list[Condition]]:
     try:
         stream = binary_stdin()
         if stream.isatty():  # after a bad line, a shell would run the others one by one
             invocation.printer.error(f"type the {kind}, and end it with Ctrl-D")
             stream = BytesIO(stream.read())
-        return parse(Source(stream, line_bytes_max), kind)
+        return parse(Source(stream, line_bytes_max), kind, box_bytes_max)
     except OSError as error:
         raise click.ClickException(f"cannot read the input: {error.strerror}") from error
     except ConfigurationError as error:
@@ -116,14 +125,14 @@ def _read(
         sys.exit(report(error, invocation.printer))
 
 
-def parse(source: Source, kind: str = "batch") -> tuple[list[KeyOperation], list[Condition]]:
+def parse(
+    source: Source, kind: str = "batch", box_bytes_max: int = BOX_BYTES_MAX
+) -> tuple[list[KeyOperation], list[Condition]]:
     """The operations and conditions in *source*.
 
     :raises ConfigurationError: when a line is neither. The message names the line.
     :raises TooLarge: soon after a limit, without reading the rest.
     """
-    from kvtwist.api.operations import checked_batch
-
     operations: list[KeyOperation] = []
     conditions: list[Condition] = []
     for count, (number, (name, *words)) in enumerate(commands_in(source), 1):
@@ -136,12 +145,29 @@ def parse(source: Source, kind: str = "batch") -> tuple[list[KeyOperation], list
             raise bad_input(f"{number} of the {kind}", f"{error}{comment_hint(words)}") from error
         if not count % _CHECK_COMMANDS or sum(map(len, words)) >= _CHECK_LETTERS:
             try:
-                checked_batch(operations, conditions, kind)
+                _check_limits(operations, conditions, kind, box_bytes_max)
             except TooLarge as error:
                 raise reworded(error, f"up to line {number}: {error}") from None
     if not operations and not conditions:
         raise ConfigurationError(f"the {kind} on standard input is empty")
     return operations, conditions
+
+
+def _check_limits(
+    operations: list[KeyOperation], conditions: list[Condition], kind: str, box_bytes_max: int
+) -> None:
+    from kvtwist.api.operations import checked_batch
+    from kvtwist.core.state.steps import size_bytes
+
+    parts, when = checked_batch(operations, conditions, kind)
+    if (actual := size_bytes(when, parts)) > box_bytes_max:
+        raise TooLarge(
+            f"the keys and values of a batch have at most {box_bytes_max:,} bytes, not {actual:,}: "
+            "send several batches, or raise --box-bytes-max if the nodes allow more",
+            setting="box_bytes_max",
+            limit=box_bytes_max,
+            actual=actual,
+        )
 
 
 def _condition(words: list[str]) -> Condition:

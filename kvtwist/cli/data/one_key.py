@@ -204,8 +204,8 @@ async def cas(
     """Write VALUE only if KEY is at VERSION (compare and set).
 
     VERSION 0 means: only if KEY does not exist. `kvcli get --json` shows versions. If VALUE is -,
-    it is read from standard input. Prints the new version. If KEY is at another version, prints
-    that version and its value, and exits with 1.
+    it is read from standard input. Prints the new version. If KEY is at another version, names
+    that version, and exits with 1; --json also has its value.
     """
     new_version = await client.compare_and_set(
         key, value, version, ttl_seconds=ttl, keep_ttl=keep_ttl

@@ -59,21 +59,17 @@ async def register(
     An outage does not end COMMAND, and KEY comes back after it. If kvcli is killed, COMMAND is
     ended, and KEY expires.
     """
-    from twisted.internet import reactor
     from twisted.internet.defer import Deferred
 
     from kvtwist.cli.data.job import Job, end_like
+    from kvtwist.cli.run import running_reactor
 
-    # click drops the dashes. Before an argument that looks like an option, they are needed.
-    before_value = sys.argv[-len(command) - 3 : -len(command) - 1]
-    if "--" in before_value and b"-" not in (key[:1], value[:1]):
-        raise ConfigurationError(
-            "KEY and VALUE come before the dashes: kvcli register KEY VALUE -- COMMAND"
-        )
+    _check_dashes(key, value, command)
     try:
         wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:
         raise ConfigurationError(str(error)) from error
+    reactor = running_reactor()
     stopping: Deferred[None] = Deferred()
 
     def stop() -> None:
@@ -91,3 +87,15 @@ async def register(
         running = Deferred.fromCoroutine(run())
         await stopping
     return end_like(await running)
+
+
+def _check_dashes(key: bytes, value: bytes, command: tuple[str, ...]) -> None:
+    """click drops the dashes. Without this, COMMAND could become VALUE, or a part of VALUE run."""
+    if "--" in sys.argv:
+        after = len(sys.argv) - sys.argv.index("--") - 1
+        needs_dashes = b"-" in (key[:1], value[:1])
+        if after < len(command) or (after > len(command) and not needs_dashes):
+            raise ConfigurationError(
+                "KEY and VALUE come before the dashes, as one word each: "
+                "kvcli register KEY VALUE -- COMMAND"
+            )

@@ -2,12 +2,14 @@
 
 import io
 import shlex
+import sys
 from unittest import mock
 
 from kvtwist.cli.data import batch
+from kvtwist.cli.group import Invocation
 from kvtwist.cli.source import Source
 from kvtwist.core.state.steps import BYTES_MAX, PARTS_MAX
-from kvtwist.wire.connection.limits import VALUE_BYTES_MAX_MAX
+from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from tests.cli.test_main import CommandLineTestCase
 
 MIB = 1 << 20
@@ -49,8 +51,13 @@ class LimitTests(CommandLineTestCase):
     def test_bytes_of_a_batch(self):
         code, err, count = self.refusal("batch", b"put k " + b"v" * MIB + b"\n")
         self.assertEqual(code, 4)
-        self.assertIn("at most", err)
+        self.assertIn(f"at most {DEFAULT_LIMITS.boxes.box_bytes_max:,} bytes", err)
         self.assertLess(count, 40 * MIB)
+
+    def test_a_batch_for_nodes_with_higher_limits(self):
+        self.patch(Invocation, "run", lambda *_, **__: sys.exit(77))
+        lines = b"put k %s\n" % (b"v" * MIB) * 33
+        self.assertEqual(self.kvcli("batch", "--box-bytes-max=34MiB", stdin=lines)[0], 77)
 
     def test_operations_and_conditions(self):
         for kind in ("batch", "transaction"):

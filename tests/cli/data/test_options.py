@@ -122,6 +122,12 @@ class OptionTests(ShellCase):
         work = register(None, None, b"k", b"env", ("true",), 10)
         self.failureResultOf(work, ConfigurationError)
 
+    def test_register_with_a_value_of_two_words(self):
+        """The second word would run, and the error would repeat it."""
+        self.patch(sys, "argv", ["kvcli", "register", "k", "two", "Hunter2", "--", "true"])
+        work = register(None, None, b"k", b"two", ("Hunter2", "true"), 10)
+        self.assertIn("one word each", str(self.failureResultOf(work, ConfigurationError).value))
+
     def test_deletion_fails_halfway(self):
         """Exit code 3 would say that nothing was deleted."""
         self.typed("put a1 1", "put a2 2")
