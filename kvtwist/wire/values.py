@@ -107,7 +107,7 @@ def write_topology(
         "is_paused": topology.is_paused,
         "members": [write_member(member) for member in topology.members],
         "states": [member.state for member in topology.members],
-        "zones": [member.zone for member in topology.members],
+        "zones": [topology.with_zone(member).zone for member in topology.members],
         "preferred": None if topology.leaders == SPREAD else topology.leaders,
         "groups": topology.layout or None,
         "is_shared": topology.is_shared or None,

@@ -46,7 +46,7 @@ class TopologyTests(SynchronousTestCase):
 
     def test_what_has_changed(self) -> None:
         """Clients get the settings of today, and the state of each member."""
-        members = (replace(ME, state=LOST),)
+        members = (replace(ME, state=LOST, zone="a"),)
         topology = replace(
             RECORD.topology(),
             members=members,

@@ -71,6 +71,8 @@ def encode(topology: Topology) -> bytes:
         fields["leaders"] = topology.leaders
     if topology.layout:
         fields["layout"] = topology.layout
+    if topology.has_host_zones:  # release 0.11.0 ignores and drops it
+        fields["has_host_zones"] = True
     if topology.origin is not None:
         fields["origin"] = astuple(topology.origin)
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
@@ -113,6 +115,7 @@ def _decode(data: bytes, epoch: int, is_partial: bool) -> Topology:
             leaders=fields.get("leaders", SPREAD),
             layout=fields.get("layout", ""),
             origin=_origin(*fields["origin"]) if "origin" in fields else None,
+            has_host_zones=fields.get("has_host_zones", False),
             is_partial=is_partial,
             **{name: fields["settings"][name] for name in _SETTINGS},
         )

@@ -17,7 +17,7 @@ import hashlib
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
@@ -89,6 +89,16 @@ def check_zone(zone: str) -> str:
     return zone
 
 
+def host_zone(address: Address) -> str:
+    """A valid zone for the host of *address*, and for no other. Empty for loopback."""
+    if address.is_loopback:
+        return ""
+    if _NAME.fullmatch(host := address.host):
+        return host
+    readable = re.sub("[^a-z0-9.]+", "-", host).strip("-.")[:55]
+    return f"{readable or 'host'}-{hashlib.sha256(host.encode()).hexdigest()[:8]}"
+
+
 @dataclass(frozen=True, slots=True)
 class Member:
     """A node that belongs to the cluster.
@@ -99,7 +109,8 @@ class Member:
     :ivar address: the address to which other nodes connect.
     :ivar state: `JOINING`, `ACTIVE`, `LOST` or `kvtwist.core.cluster.groups.LEAVING`. Founders are
         active.
-    :ivar zone: its ``--zone``. Members of the same zone can fail together. Empty: it has its own.
+    :ivar zone: its ``--zone``. Members of the same zone can fail together. If it is empty, see
+        `Topology.with_zone`.
     """
 
     name: str
@@ -197,6 +208,7 @@ class FoundingRecord:
             cluster_version=FIRST_VERSION,
             replicas_wanted=settings.replicas,
             replicas_in_force=min(settings.replicas, len(self.members)),
+            has_host_zones=settings.durable and not self.engine,
         )
 
 
@@ -245,6 +257,8 @@ class Topology:
     :ivar layout: the one that people want, from `kvtwist.core.cluster.groups.LAYOUTS`. Empty if
         they have named none: then each partition has a group.
     :ivar origin: ``None`` if the layout was never switched.
+    :ivar has_host_zones: whether a member without a zone has that of its host. A cluster from
+        before 0.12.0 keeps its placement.
     :ivar is_partial: whether its reader may have left out what a later release has added.
     :ivar is_shared: whether several partitions are in one group now.
     :ivar placement: the members that hold each partition. The first should lead it.
@@ -265,6 +279,7 @@ class Topology:
     leaders: str = SPREAD
     layout: str = ""
     origin: Origin | None = None
+    has_host_zones: bool = False
     is_partial: bool = field(default=False, repr=False, compare=False)
     is_shared: bool = field(init=False, repr=False, compare=False)
     cluster_id: str = field(init=False, compare=False)
@@ -305,7 +320,24 @@ class Topology:
         if self.leaders == SPREAD or group.id == META:
             return []
         members = filter(None, map(self._by_name.get, group.members))
-        return [each.name for each in members if each.is_at(self.leaders)]
+        return [each.name for each in members if self.with_zone(each).is_at(self.leaders)]
+
+    def with_zone(self, member: Member) -> Member:
+        """*member* with the zone that it is in. That of a host is not stored, so it follows the
+        member to another address."""
+        if member.zone or not self.has_host_zones:
+            return member
+        return replace(member, zone=host_zone(member.address))
+
+    def on_ring(self, members: Iterable[Member]) -> tuple[Member, ...]:
+        """*members* with the zones by which they are placed.
+
+        One that is alone on its host keeps the place of its name. So no replica moves after the
+        bootstrap, or when it gets another address.
+        """
+        sizes = Counter(self.with_zone(each).zone for each in self.members)
+        zoned = ((each, self.with_zone(each)) for each in members)
+        return tuple(now if sizes[now.zone] > 1 else each for each, now in zoned)
 
     @property
     def settings(self) -> ClusterSettings:

@@ -240,7 +240,7 @@ def change_setting(topology: Topology, name: str, value: int) -> Topology:
 def prefer_leaders(topology: Topology, place: str, seen: Seen) -> Topology:
     """Let the members at *place* lead the partitions of which they have replicas."""
     if place != SPREAD:
-        if not any(each.is_at(place) for each in topology.members):
+        if not any(topology.with_zone(each).is_at(place) for each in topology.members):
             raise Refused(
                 f"leaders cannot be {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "
                 "name from kvcli member list"

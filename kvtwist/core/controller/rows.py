@@ -73,7 +73,7 @@ def target_rows(
     topology: Topology, members: Iterable[Member], replicas: int
 ) -> Mapping[int, Group]:
     """The target with these *members*. Only the members of its rows matter."""
-    return _target(tuple(members), topology.settings, replicas, topology.layout == ONE)
+    return _target(topology.on_ring(members), topology.settings, replicas, topology.layout == ONE)
 
 
 @lru_cache(maxsize=2)
@@ -101,7 +101,7 @@ class _Rows:
         self._seen = seen
         self._active = topology.active
         self._states = {each.name: each.state for each in topology.members}
-        self._zones = {each.name: each.zone_on_ring for each in topology.members}
+        self._zones = {each.name: each.zone_on_ring for each in topology.on_ring(topology.members)}
         self._full = {name for name, each in seen.full_seconds.items() if each > FULL_SECONDS_MAX}
         self._has_newcomer = any(
             each.state in (JOINING, LOST) and self._can_receive(each.name)

@@ -37,9 +37,10 @@ VECTOR = (
 
 class FormatTests(SynchronousTestCase):
     def test_format_is_fixed(self) -> None:
-        """The bytes are the same in all releases, and at all founders."""
-        self.assertEqual(encode(topology(2)), VECTOR)
-        self.assertEqual(decode(VECTOR, 1), topology(2))
+        """The bytes are the same in all releases. A new cluster has one more field."""
+        old = replace(topology(2), has_host_zones=False)
+        self.assertEqual((encode(old), decode(VECTOR, 1)), (VECTOR, old))
+        self.assertEqual(encode(topology(2)).replace(b'"has_host_zones":true,', b""), VECTOR)
 
     def test_round_trip(self) -> None:
         """A map is read as it was written. Its epoch is not in the bytes."""

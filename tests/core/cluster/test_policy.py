@@ -29,4 +29,5 @@ class PolicyTests(SynchronousTestCase):
         settings.remove("is_partial")  # describes the reader, and is never stored
         settings.remove("origin")  # of the logs, which a restored cluster begins anew
         settings.remove("layout")  # --groups decides
+        settings.remove("has_host_zones")  # a restored cluster is a new one
         self.assertEqual(settings | {"replicas_wanted"}, {each.name for each in fields(Policy)})

@@ -45,7 +45,8 @@ def rows_of(map_of: Topology) -> dict[int, tuple[str, ...]]:
 
 def target_of(map_of: Topology) -> dict[int, tuple[str, ...]]:
     """The members of each group, if the active members founded a new cluster."""
-    groups = place_groups(map_of.active_members, map_of.settings, map_of.replicas_in_force)
+    members = map_of.on_ring(map_of.active_members)
+    groups = place_groups(members, map_of.settings, map_of.replicas_in_force)
     return {id: group.members for id, group in groups.items()}
 
 

@@ -71,7 +71,7 @@ def _target(topology: Topology) -> Mapping[int, Group]:
     """The rows that a new cluster of the active members would have."""
     useful = useful_voters(topology.replicas_wanted, len(topology.active))
     count = max(useful, topology.replicas_in_force)  # four founders have four replicas
-    return place_groups(topology.active_members, topology.settings, count)
+    return place_groups(topology.on_ring(topology.active_members), topology.settings, count)
 
 
 def _unsettled_replicas(row: Group, machines: Sequence[SupervisedMachine]) -> Iterator[str]:
