@@ -383,14 +383,14 @@ set_data_aside() {
     [[ ! -e $data ]] || mv -T "$data" "$data.old-$1"
 }
 
-# restore_data DIGEST PARTITIONS < BACKUP
+# restore_data DIGEST PARTITIONS [OPTION...] < BACKUP
 restore_data() {
     local data
     data=$(options data-dir)
     install -d -m 700 -o kvtwist -g kvtwist "$data"
     cd /
     runuser -u kvtwist -- $venv/bin/kvcli restore - --id="$0" --data-dir="$data" \
-        --digest="$1" --partitions="$2" > /dev/null
+        --digest="$1" --partitions="$2" "${@:3}" > /dev/null
 }
 
 "$@"

@@ -21,7 +21,8 @@ check_hosts "${operands[@]:1}"
 if [[ -n $package_only ]]; then
     [[ -z $peers ]] || refuse "--package-only sets up no node, so it takes no --peers"
 else
-    [[ $peers =~ ^[^,]+(,[^,]+)*$ ]] || refuse "--peers must name the initial members"
+    [[ $peers =~ ^[^,[:space:]]+(,[^,[:space:]]+)*$ ]] ||
+        refuse "--peers must name the initial members, separated only by commas"
     IFS=, read -ra initial <<< "$peers"
     check_hosts "${initial[@]}"
     # Other peers would create a second cluster.

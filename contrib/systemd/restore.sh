@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
-# Usage: restore.sh --digest=DIGEST [--force] [--timeout=SECONDS] BACKUP HOST...
+# Usage: restore.sh --digest=DIGEST [--keep-ttls] [--force] [--timeout=SECONDS] BACKUP HOST...
 #
 # Stops the cluster, REPLACES ALL ITS DATA with the file BACKUP, and starts it again.
 # Name all hosts with nodes. Each keeps its old data beside its data-dir, as data.old-TIME.
 #
-#   --digest   what `kvcli check BACKUP` has printed
-#   --force    go on although the hosts seem to be another cluster than that of KVTWIST_CERT
-#              or KVTWIST_PEERS, or a node seems to run on an unnamed host
-#   --timeout  of each wait; by default 600
+#   --digest     what `kvcli check BACKUP` has printed
+#   --keep-ttls  do not subtract the backup's age from TTLs
+#   --force      go on although the hosts seem to be another cluster than that of KVTWIST_CERT
+#                or KVTWIST_PEERS, or a node seems to run on an unnamed host
+#   --timeout    of each wait; by default 600
 
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "$0")/common.sh"
 
-digest=
-read_arguments 'digest timeout' "$@"
+digest='' keep_ttls=''
+read_arguments 'digest timeout --keep-ttls' "$@"
 backup=${operands[0]} hosts=("${operands[@]:1}")
 [[ -n $digest ]] || refuse "--digest is missing"
 [[ -f $backup ]] || refuse "$backup is not a file"
@@ -74,7 +75,7 @@ for host in "${hosts[@]}"; do
 done
 for host in "${initial[@]}"; do
     say "restoring on $host"
-    on_host restore_data "$digest" "${partitions:-16}" < "$backup"
+    on_host restore_data "$digest" "${partitions:-16}" ${keep_ttls:+--keep-ttls} < "$backup"
 done
 for host in "${initial[@]}"; do on_host remove_join; done
 

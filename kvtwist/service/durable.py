@@ -214,6 +214,7 @@ def _cluster(
     directory.check_security(environment.tls is not None, config.insecure)
     if restored and directory.topology is None:
         config.check_restored()
+        directory.start_restored(int(environment.wall_seconds() * 1e6))
     me, peers, saved = (
         environment.member(directory.record.identity),
         config.peers,

@@ -28,6 +28,7 @@ from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.cluster.version_floor import floor_of, with_floor
 from kvtwist.core.raft import Restored
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
@@ -78,16 +79,25 @@ class RestoredFrom:
 
     :ivar digest: identifies the backup; hexadecimal.
     :ivar partitions: how many were made of the backup. All of them are in the directory.
+    :ivar created_ms: the time of the backup, since which its TTLs have run. With 0 they are kept.
+    :ivar versions_above: new versions begin above this, even if the clock is lower.
+    :ivar is_unstarted: whether no node has run with it, so that no founder knows its identity.
     """
 
     digest: str
     partitions: int
     policy: Policy = DEFAULT_POLICY
+    created_ms: int = 0
+    versions_above: int = 0
+    is_unstarted: bool = False
 
     @property
     def tagged_digest(self) -> str:
         """What all founders must agree on."""
-        return self.digest if self.policy == DEFAULT_POLICY else POLICY_TAG + self.digest
+        policy = "" if self.policy == DEFAULT_POLICY else POLICY_TAG
+        aged = "AGED" if self.created_ms else ""
+        above = f"ABOVE{self.versions_above}" if self.versions_above else ""
+        return policy + self.digest + aged + above
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,6 +242,15 @@ class DataDirectory:
         """Save that all data of the backup is here. This sync also makes all earlier commits
         durable."""
         self._save(replace(self.record, restored=restored))
+
+    def start_restored(self, clock_us: int) -> None:
+        """Raise the floor of a restored directory to the clock, if this is its first start. The
+        restore may be hours old, or the directory a saved copy."""
+        record, restored = self.record, self.record.restored
+        if restored is not None and restored.is_unstarted:
+            identity = with_floor(record.identity, max(clock_us, floor_of([record.identity])))
+            started = replace(restored, is_unstarted=False)
+            self._save(replace(record, identity=identity, restored=started))
 
     def finish_restore(self, batch: Batch) -> None:
         """Commit *batch*, which deletes the partitions that this node does not own. After that the
@@ -460,7 +479,8 @@ def _encode(record: NodeRecord) -> bytes:
     if record.is_secure:
         fields["is_secure"] = True
     if (restored := record.restored) is not None:
-        fields["restored"] = {"digest": restored.digest, "partitions": restored.partitions}
+        fields["restored"] = {name: value for name, value in asdict(restored).items() if value}
+        del fields["restored"]["policy"]
         if restored.policy != DEFAULT_POLICY:
             fields["restored"][_POLICY] = restored.policy.encode().decode()
     return json.dumps(fields, sort_keys=True).encode()

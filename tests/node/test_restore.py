@@ -31,7 +31,7 @@ from kvtwist.storage.offline.check import check, check_view
 from kvtwist.storage.offline.restore import fill, read_partitions, restore
 from kvtwist.storage.rocks import RocksEngine
 from tests.cluster import ip_of
-from tests.durable import DurableCluster, SteadyDisk
+from tests.durable import DurableCluster, SteadyDisk, replicas_of
 from tests.inside import partitions_of
 from tests.node.requests.test_backup_server import BackupCase
 
@@ -53,16 +53,18 @@ class RestoreCase(BackupCase):
     def write(self, key: str, value: str) -> None:
         self.values[key] = Record(value.encode(), self.put(key, value))
 
-    def restored_disk(self, number: int, file: Path, partitions: int | None = None) -> SteadyDisk:
+    def restored_disk(
+        self, number: int, file: Path, partitions: int | None = None, **options: Any
+    ) -> SteadyDisk:
         """A disk for node-*number* with *file* restored on it."""
         disk = SteadyDisk()
         identity = f"{number:031x}a"
         if self.clock_us is not None:
             self.clock_us += 1_000_000
-            identity = with_floor(identity, self.clock_us)
+            identity = with_floor(f"{number:010x}", self.clock_us)
         directory = disk.open_directory(f"node-{number}", identity)
         with file.open("rb") as stream:
-            fill(directory, stream, None, partitions)
+            fill(directory, stream, None, partitions, **options)
         directory.close()
         disk.crash()
         return disk
@@ -117,6 +119,86 @@ class OtherNumberTests(RestoreCase):
             with self.assertRaisesRegex(ConfigurationError, "power of two"):
                 restore(None, directory, "n", "a" * 32, RocksEngine, None, number)
         self.assertFalse(directory.exists())
+
+
+class AgeTests(RestoreCase):
+    """The backup has a code with 300 s left, and a session with 5,000."""
+
+    partitions = 2
+
+    def setUp(self):
+        super().setUp()
+        self.result(self.client.put("code", "", ttl_seconds=300))
+        self.result(self.client.put("session", "", ttl_seconds=5000))
+        self.created_seconds = self.clock_us // 10**6
+        self.result(self.begin_backup(self.created_seconds * 1000))
+
+    def restored(self, ages, starts=(0, 0, 0), options=({}, {}, {})):
+        """Each node is restored, and then started, so many seconds after the backup."""
+        cluster = DurableCluster(3, self.partitions)
+        for number, age, start, chosen in zip((1, 2, 3), ages, starts, options, strict=True):
+            self.clock_us = (self.created_seconds + age) * 10**6
+            cluster.disks[number] = self.restored_disk(number, self.file, **chosen)
+            cluster.wall_errors[number] = self.created_seconds + start
+        cluster.start()
+        cluster.run(2.0)
+        return cluster
+
+    def assert_left(self, cluster, code, session):
+        """Returns a client. The replicas are equal."""
+        client = cluster.client()
+        found = cluster.network.result_of(client.get_many(["code", "session"]))
+        self.assertEqual(found["code"] is not None, code)
+        self.assertApproximates(found["session"].ttl_seconds, session, 10)
+        self.assertEqual(self.found_in(cluster, client), self.values)
+        cluster.run(2.0)
+        digests = {
+            tuple(each.machine.digest() for _, each in sorted(replicas_of(node).partitions.items()))
+            for node in cluster.nodes.values()
+        }
+        self.assertEqual(len(digests), 1)
+        return client
+
+    def test_all_founders_subtract_the_highest_age(self):
+        self.assert_left(self.restored((100, 1000, 200)), False, 4000)
+
+    def test_a_recent_backup(self):
+        self.assert_left(self.restored((100, 100, 100)), True, 4900)
+
+    def test_the_time_until_the_first_start_counts(self):
+        cluster = self.restored((100, 100, 100), starts=(500, 2000, 600))
+        client = self.assert_left(cluster, False, 3000)
+        version = cluster.network.result_of(client.put("new", ""))
+        self.assertGreater(version, (self.created_seconds + 2000) * 10**6)
+
+    def test_a_founder_keeps_its_identity_after_its_first_start(self):
+        cluster = self.new_cluster([self.file] * 3, self.partitions)
+        identities = set()
+        for age in (500, 900):
+            cluster.wall_errors[1] = self.created_seconds + age
+            identities.add(cluster.start_node(1).cluster.me.identity)
+            cluster.crash(1)
+        self.assertEqual(len(identities), 1)
+
+    def test_ttls_are_kept_on_request(self):
+        kept = [{"keeps_ttls": True}] * 3
+        self.assert_left(self.restored((1000, 1000, -1000), options=kept), True, 5000)
+
+    def test_higher_versions_are_no_age(self):
+        cluster = self.restored((100, 100, 100), options=[{"versions_above": FLOOR_MAX}] * 3)
+        client = self.assert_left(cluster, True, 4900)
+        self.assertGreater(cluster.network.result_of(client.put("new", "")), FLOOR_MAX)
+
+    def test_founders_with_different_options_do_not_bootstrap(self):
+        for option in ({"keeps_ttls": True}, {"versions_above": FLOOR_MAX}):
+            cluster = self.restored((0, 0, 0), options=({}, option, {}))
+            self.assertEqual({each.cluster.topology for each in cluster.nodes.values()}, {None})
+            self.assertIn("with other options", str(cluster.nodes[1].cluster.waiting_for()))
+
+    def test_a_clock_before_the_backup(self):
+        self.assert_left(self.restored((-30, -30, -30), starts=(-30, -30, -30)), True, 5000)
+        with self.assertRaisesRegex(ConfigurationError, "correct the clock, or pass --keep-ttls"):
+            self.restored((-100, 0, 0))
 
 
 class RestoreTests(RestoreCase):

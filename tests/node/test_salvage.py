@@ -282,6 +282,24 @@ class DirectoryTests(SalvageCase, CommandLineTestCase):
         self.assertIn("38 keys", out)
         self.assertEqual(self.restored(self.values), self.written)
 
+    def test_the_date_is_that_of_the_last_write(self):
+        for number in (1, 2, 3):
+            self.cluster.start_node(number)
+        self.result(self.client.put("code", "", ttl_seconds=1000))
+        self.cluster.run(2.0)
+        self.stop()
+        for number, seconds in ((1, 1_600_000_000), (2, 1_600_000_600)):
+            self.make_directory(number, self.top / f"old-{number}")
+            for file in (self.top / f"old-{number}").iterdir():
+                os.utime(file, (seconds, seconds))
+        for _ in range(2):  # opening a directory is no write
+            said = json.loads(self.run_salvage("old-1", "old-2", "--json", "--force")[1])
+            self.assertEqual(said["created_ms"], 1_600_000_600_000)
+        number = partition_of(b"code", self.partitions)
+        self.assertEqual(said["partitions"][number]["node"], "node-1")
+        state = self.read_back()[number]
+        self.assertApproximates(state.get(b"code")[2] - state.log_time_ms, 400_000, 5000)
+
     def test_json(self) -> None:
         """The JSON object has the same facts."""
         code, out, _ = self.run_salvage("node-1", "node-2", "--json")
@@ -333,7 +351,6 @@ class DirectoryTests(SalvageCase, CommandLineTestCase):
             salvage(
                 self.file,
                 [self.top / "node-1"],
-                0,
                 overwrite=False,
                 without_missing=False,
                 warn=self.warnings.append,

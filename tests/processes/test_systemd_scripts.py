@@ -35,6 +35,7 @@ def main():
         signal.pause()
     elif "restore" in sys.argv:
         open("/var/lib/kvtwist/data/restored", "w").write(sys.stdin.read())
+        open("/var/lib/kvtwist/arguments", "w").write(" ".join(sys.argv))
 """
 CLUSTER = r"""
 kvcli() {
@@ -223,6 +224,13 @@ class OtherClusterTests(ScriptTestCase):
 
 
 class ConfigTests(ScriptTestCase):
+    def test_a_restore_passes_on_that_ttls_are_kept(self):
+        for option in ("", "--keep-ttls"):
+            self.assert_restores(f"{RESTORE} {option}")
+            for host in NODES:
+                last = self.on(host, "cat /var/lib/kvtwist/arguments").split()[-1]
+                self.assertEqual(last, option or "--partitions=16")
+
     def test_a_restore_edits_any_spelling_of_an_option(self):
         join = """# stays\n  "join" = [\n  'kv1:8001', # ]\n  'kv2:8001',\n]\n replace = true\n"""
         (self.directory / "join").write_text(join)
@@ -373,6 +381,10 @@ class InstallTests(ScriptTestCase):
             self.at_desk(f"{self.INSTALL} kv1")
             self.on("kv1", f"cmp kv1.pem {PEM}")
         self.assertEqual(self.pid("kv1"), before)
+
+    def test_all_of_the_peers_are_checked(self):
+        for peers in (r"$'kv1\nkv2'", r"$'kv1,kv2\n\''", "'kv1 kv2'"):
+            self.refuses(f"install.sh --peers={peers} {OLD} kv3", "separated only by commas")
 
     def test_misspelt_peers_get_a_warning(self):
         said = self.at_desk(f"install.sh --peers=kv1,kv22 {OLD} kv1")

@@ -110,7 +110,13 @@ def backup(
     default=0,
     metavar="N",
     help="Begin new versions above N, if that is more than the clock in microseconds. "
-    "At most 2**52.",
+    "At most 2**52, and the same for all members.",
+)
+@click.option(
+    "--keep-ttls",
+    is_flag=True,
+    help="Do not subtract the backup's age from TTLs, so that keys that have expired since come "
+    "back. Pass it for all members or for none.",
 )
 @click.option(
     "--partitions",
@@ -128,6 +134,7 @@ def restore(
     data_dir: Path | None,
     digest: str | None,
     versions_above: int,
+    keep_ttls: bool,
     partitions: int | None,
 ) -> None:
     """Make a new node's data directory from the backup FILE.
@@ -136,8 +143,9 @@ def restore(
     with the --partitions that this command prints. The new cluster has all keys with their values
     and versions, and its own cluster id. If the members were restored from different files, or some
     are empty, they refuse to bootstrap, and say why. Clients of the old cluster notice that this is
-    another one. New versions and fencing tokens begin at this machine's time in microseconds, above
-    all that the old cluster has issued. So stop the old cluster first, and check the clock.
+    another one. New versions and fencing tokens begin at the nodes' time in microseconds, above all
+    that the old cluster has issued, and the backup's age is subtracted from all TTLs. So stop the
+    old cluster first, and check the clocks.
 
     \b
     kvcli restore monday.backup --id=node-1
@@ -155,9 +163,8 @@ def restore(
     _need_rocksdict()
     directory = data_dir or Path(f"{name}.kvtwist")
     end_imports()
-    sys.exit(
-        run_restore(file, directory, name, digest, invocation.printer, versions_above, partitions)
-    )
+    options = versions_above, partitions, keep_ttls
+    sys.exit(run_restore(file, directory, name, digest, invocation.printer, *options))
 
 
 @cli.command()
@@ -189,6 +196,9 @@ def salvage(
     says whether the last writes may be missing. If a replica is damaged, the next best one is used.
     Transactions are whole if every partition is complete. Otherwise the output lists the keys that
     are in doubt. `kvcli restore` makes a new cluster from FILE.
+
+    FILE is dated by the last write to the directories, since which its TTLs have run. So copy
+    them with their modification times, as cp -a does.
 
     Exits with 2 if a directory cannot be used, or if FILE exists. Exits with 3, and writes no file,
     if the data of a partition is missing. Exits with 74 if FILE cannot be written.

@@ -13,7 +13,7 @@ from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by, interrupt
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT
-from kvtwist.core.cluster.version_floor import with_floor
+from kvtwist.core.cluster.version_floor import checked_floor, with_floor
 from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, KvtwistError, StoreDamaged
 from kvtwist.storage.offline.restore import restore
@@ -30,17 +30,18 @@ def run_restore(
     printer: Printer,
     versions_above: int = 0,
     partitions: int | None = None,
+    keeps_ttls: bool = False,
 ) -> int:
     """Make *directory* from *file*, print the next step, and return the exit code."""
     interruption = Interruption(interrupt)
     umask = os.umask(0o077)  # others may be able to enter a volume
     try:
-        floor = max(time.time_ns() // 1000, versions_above)
-        identity = with_floor(secrets.token_hex(16), floor)
+        clock_us = time.time_ns() // 1000
+        floor = checked_floor(max(clock_us, versions_above))
+        identity = with_floor(secrets.token_hex(16), clock_us)
+        options = known_digest, partitions, keeps_ttls, versions_above
         with open_backup(file, "restored") as stream:
-            header, digest, _ = restore(
-                stream, directory, name, identity, RocksEngine, known_digest, partitions
-            )
+            header, digest, _ = restore(stream, directory, name, identity, RocksEngine, *options)
     except KeyboardInterrupt:
         end_by(interruption.number)
     except (KvtwistError, OSError) as error:

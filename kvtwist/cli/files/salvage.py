@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.files.backup import failed
+from kvtwist.cli.files.check import utc_time
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted, field_of, json_of, table
 from kvtwist.cli.signals import Interruption, end_by, interrupt
@@ -40,7 +40,6 @@ def run_salvage(
         salvaged = salvage(
             file,
             directories,
-            int(time.time() * 1000),
             overwrite=overwrite,
             without_missing=without_missing,
             warn=warn,
@@ -79,6 +78,7 @@ def _as_object(file: Path, file_bytes: int, salvaged: Salvaged) -> dict[str, Any
         "may_be_torn": salvaged.may_be_torn,
         "in_doubt": [json_of("key", key) for key in salvaged.in_doubt],
         "cluster_id": salvaged.header.cluster_id,
+        "created_ms": salvaged.header.created_ms,
         "digest": salvaged.digest,
     }
 
@@ -101,5 +101,6 @@ def _lines(file: Path, file_bytes: int, salvaged: Salvaged, columns_max: int | N
         "",
         *in_doubt,
         f"{file}: {what}, {counted(file_bytes, 'byte')}, digest {salvaged.digest}",
+        f"The last write was at {utc_time(salvaged.header.created_ms)}, and TTLs run from then",
         f"Make a new cluster from it: kvcli restore {file} --id=NAME, for each new node",
     ]

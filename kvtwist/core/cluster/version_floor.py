@@ -6,8 +6,9 @@ the time of its restore in microseconds, and no partition makes a million change
 partition's revision stays behind the clock, and the next restore begins above it.
 
 Each founder is restored on its own, yet all replicas need the same revision. So a restored
-directory carries its floor in its identity. The founders agree on all identities when they
-bootstrap, and each takes the highest floor::
+directory carries its floor in its identity: the time of its restore, and then that of its first
+start. The founders agree on all identities when they bootstrap, and each takes the highest floor.
+That time also gives the age of the backup, which is subtracted from all TTLs::
 
     identity = random (10 hexadecimal digits)  floor (14)  mark (8)
 """
@@ -31,12 +32,17 @@ def with_floor(identity: str, floor: int) -> str:
 
     :raises ConfigurationError: the floor is out of range.
     """
+    return f"{identity[: _FLOOR.start]}{checked_floor(floor):014x}{_MARK}"
+
+
+def checked_floor(floor: int) -> int:
+    """:raises ConfigurationError: the floor is out of range."""
     if not 0 < floor <= FLOOR_MAX:
         raise ConfigurationError(
             f"versions cannot begin at {floor}, only from 1 to {FLOOR_MAX}: check this machine's "
             "clock, or --versions-above"
         )
-    return f"{identity[: _FLOOR.start]}{floor:014x}{_MARK}"
+    return floor
 
 
 def floor_of(identities: Iterable[str]) -> int:

@@ -32,6 +32,8 @@ from kvtwist.storage.offline.reading import check_digest_form, read_snapshots
 from kvtwist.storage.offline.regrouping import Regrouping
 from kvtwist.storage.sync import sync_directory
 
+SKEW_MS_MAX = 60_000
+"""The clock may be so far behind that of the machine that made the backup."""
 _PART = "restore.part"
 
 
@@ -57,14 +59,17 @@ def restore(
     make_engine: Callable[[Path], Engine],
     known_digest: str | None = None,
     partitions: int | None = None,
+    keeps_ttls: bool = False,
+    versions_above: int = 0,
 ) -> Contents:
     """Create *directory* from a backup, for the node *name*. After an error it is as before.
 
     :param identity: a new identity for the node, with its `kvtwist.core.cluster.version_floor`.
     :param known_digest: refuse a backup with another digest.
     :param partitions: of the new cluster; by default as many as the backup has.
+    :param keeps_ttls: do not subtract the backup's age from them.
     :raises ConfigurationError: the directory is not empty, this release cannot read the backup, or
-        it has versions above the floor.
+        its versions or its time are above the floor.
     :raises StoreDamaged: the backup is damaged.
     :raises OSError, StorageError: the backup cannot be read, or the directory cannot be written.
     """
@@ -74,7 +79,7 @@ def restore(
     with _new_files(directory.resolve()) as part:
         new_directory = DataDirectory(part, make_engine, name, identity)
         try:
-            return fill(new_directory, stream, known_digest, partitions)
+            return fill(new_directory, stream, known_digest, partitions, keeps_ttls, versions_above)
         finally:
             new_directory.close()
 
@@ -84,14 +89,29 @@ def fill(
     stream: Readable,
     known_digest: str | None,
     partitions: int | None = None,
+    keeps_ttls: bool = False,
+    versions_above: int = 0,
 ) -> Contents:
     """Write a whole backup into an empty directory, then save durably that it is complete.
 
     :raises StoreDamaged: the directory must not be used.
     """
-    floor = floor_of([directory.record.identity])
+    clock_us = floor_of([directory.record.identity])
+    floor = max(clock_us, versions_above)
     contents = read_partitions(stream, directory.engine, known_digest, floor, partitions)
-    directory.save_restored(contents.restored_from)
+    created_ms = 0 if keeps_ttls else contents.header.created_ms
+    if 0 < clock_us // 1000 < created_ms - SKEW_MS_MAX:
+        raise ConfigurationError(
+            f"the backup was made {created_ms // 1000 - clock_us // 10**6:,} s after this "
+            "machine's time, so its age is unknown: correct the clock, or pass --keep-ttls"
+        )
+    restored = replace(
+        contents.restored_from,
+        created_ms=created_ms,
+        versions_above=versions_above,
+        is_unstarted=clock_us > 0,
+    )
+    directory.save_restored(restored)
     return contents
 
 

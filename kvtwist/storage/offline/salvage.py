@@ -26,7 +26,7 @@ an ordinary backup, one after the other.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import combinations
 from pathlib import Path
@@ -135,6 +135,7 @@ class Disk(NamedTuple):
     :ivar lineages: of itself and of other directories, by identity.
     :ivar is_rolled_back: whether its node has found that it is an old copy.
     :ivar revoked: its file of revocations.
+    :ivar written_ms: the time of its last write; 0 if unknown.
     """
 
     path: Path
@@ -146,6 +147,7 @@ class Disk(NamedTuple):
     lineages: Mapping[str, Lineage]
     is_rolled_back: bool
     revoked: frozenset[str] = frozenset()
+    written_ms: int = 0
 
 
 def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None) -> Disk:
@@ -167,9 +169,15 @@ def _open_disk(path: Path, stack: ExitStack, warn: Warn) -> Disk:
         engine = RocksEngine(path, read_only=True)
         stack.callback(engine.close)
         disk = read_disk(path, engine, _read_marks(path))
-        return disk._replace(revoked=_read_revoked(path, warn))
+        return disk._replace(revoked=_read_revoked(path, warn), written_ms=_written_ms(path))
     except (OSError, StorageError) as error:
         raise ConfigurationError(f"{error}: leave out {path}") from error
+
+
+def _written_ms(path: Path) -> int:
+    """Only logs and tables have data. RocksDB touches its other files whenever it opens."""
+    files = [each.stat() for pattern in ("*.log", "*.sst") for each in path.glob(pattern)]
+    return max((each.st_mtime_ns // 10**6 for each in files if each.st_size), default=0)
 
 
 def _read_revoked(path: Path, warn: Warn) -> frozenset[str]:
@@ -305,14 +313,13 @@ class Salvaged(NamedTuple):
 def salvage(
     file: Path,
     directories: Sequence[Path],
-    created_ms: int,
     *,
     overwrite: bool,
     without_missing: bool,
     warn: Warn,
     watch: Watch,
 ) -> Salvaged:
-    """Write the backup *file* from the data directories that are left.
+    """Write the backup *file* from the data directories that are left, dated by their last write.
 
     :param without_missing: leave partitions empty if none of their replicas can be used.
     :raises ConfigurationError: a directory cannot be used, or *file* must not be written.
@@ -324,6 +331,7 @@ def salvage(
             raise ConfigurationError(f"{file} is inside of {path}: write it to another place")
     with ExitStack() as stack:
         disks = [_open_disk(path, stack, warn) for path in directories]
+        created_ms = max(each.written_ms for each in disks)
         with new_file(file, overwrite=overwrite) as stream:
             return Salvage(disks, warn, watch).write(stream, created_ms, without_missing)
 
@@ -364,7 +372,7 @@ class Salvage:
         ranked = self._collect_all(ranked)
         writer, sources, keys = BackupWriter(stream, header), [], 0
         for partition, replicas in enumerate(ranked):
-            source, key_count = self._copy(writer, partition, replicas)
+            source, key_count = self._copy(writer, partition, replicas, created_ms)
             sources.append(source)
             keys += key_count
         _check_missing([each.disk is None for each in sources], without_missing)
@@ -452,13 +460,16 @@ class Salvage:
         return backup_of(state.freeze()), in_doubt
 
     def _copy(
-        self, writer: BackupWriter, partition: int, ranked: Iterable[tuple[Survivor, bool]]
+        self, writer: BackupWriter, partition: int, ranked: _Ranked, created_ms: int
     ) -> tuple[Source, int]:
         """Write the best replica whose data is sound. Also return its number of keys."""
         for survivor, is_complete in ranked:
             disk = self._disks[survivor.disk]
             try:
                 state, in_doubt = self._settled(partition, disk)
+                if 0 < disk.written_ms < created_ms:  # its TTLs have stood still since
+                    stood_ms = created_ms - disk.written_ms
+                    state = state._replace(log_time_ms=state.log_time_ms + stood_ms)
                 writer.write(partition, state.applied_index, self._chunks(partition, state))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)

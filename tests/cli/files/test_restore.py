@@ -126,7 +126,15 @@ class RestoreTests(Directories, CommandLineTestCase):
         self.assertEqual(self.restore(f"--versions-above={2**52}")[0], 0)
         directory = DataDirectory(self.directory, RocksEngine, "node-1", "")
         directory.close()
-        self.assertEqual(floor_of([directory.record.identity]), 2**52)
+        self.assertEqual(directory.record.restored.versions_above, 2**52)
+        self.assertLess(floor_of([directory.record.identity]), time.time_ns() // 1000)
+        self.assertEqual(directory.record.restored.created_ms, 1_700_000_000_000)
+
+    def test_keep_ttls(self):
+        self.assertEqual(self.restore("--keep-ttls")[0], 0)
+        directory = DataDirectory(self.directory, RocksEngine, "node-1", "")
+        directory.close()
+        self.assertEqual(directory.record.restored.created_ms, 0)
 
     def test_the_usual_directory(self) -> None:
         """By default, the directory is the one that the node uses by default."""

@@ -61,11 +61,11 @@ class BackupCase(DurableCase):
     def reactor(self) -> Any:
         return self.client._kv.reactor
 
-    def begin_backup(self) -> Deferred[int]:
+    def begin_backup(self, created_ms: int = 0) -> Deferred[int]:
         progress = ProgressLine(io.StringIO())
         printer = Printer(as_json=True)
         self.patch(printer, "object", lambda said: None)
-        work = backup(self.reactor, self.client, printer, self.file, False, 0, progress)
+        work = backup(self.reactor, self.client, printer, self.file, False, created_ms, progress)
         return Deferred.fromCoroutine(work)
 
     def read_back(self) -> list[PartitionState]:

@@ -259,12 +259,14 @@ class ReplicaRecovery:
         remove the others.
 
         Each restored node has all partitions. Only now it is known which nodes have which
-        partition, and where the new versions begin.
+        partition, where the new versions begin, and how old the backup is.
         """
         restored = self._directory.record.restored
         if restored is None:
             return
-        floor = floor_of(member.identity for member in self._topology.founding.members)
+        clock_us = floor_of(member.identity for member in self._topology.founding.members)
+        floor = max(clock_us, restored.versions_above)
+        age_ms = max(0, clock_us // 1000 - restored.created_ms) if restored.created_ms else 0
         if local and not floor:
             _log.warn(
                 "kvcli 0.1.0 restored this cluster, so it will reuse versions and fencing tokens "
@@ -274,15 +276,15 @@ class ReplicaRecovery:
         for group in map(group_of, range(restored.partitions)):
             if group in local:
                 self._configure_restored(batch, group)
-                self._raise_revision(batch, group, floor)
+                self._advance(batch, group, floor, age_ms)
             else:
                 remove_group(batch, group)
         self._directory.finish_restore(batch)
 
-    def _raise_revision(self, batch: Batch, group: int, floor: int) -> None:
-        header = load_header(group, self._directory.engine)
-        if header is not None and header.revision < floor:
-            save_header(batch, group, header._replace(revision=floor))
+    def _advance(self, batch: Batch, group: int, floor: int, age_ms: int) -> None:
+        if (header := load_header(group, self._directory.engine)) is not None:
+            revision, log_time_ms = max(header.revision, floor), header.log_time_ms + age_ms
+            save_header(batch, group, header._replace(revision=revision, log_time_ms=log_time_ms))
 
     def _configure_restored(self, batch: Batch, group: int) -> None:
         key = group_key(BASE, group)
