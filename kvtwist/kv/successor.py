@@ -10,6 +10,9 @@ Rule 1: the new client takes another cluster only from most of the addresses
 Rule 2: an earlier cluster wins whenever it serves a linearizable read. The clients of the later
 ones are then closed, so their mirrors and registrations fail, and ask again. A handshake is not
 enough: a node that was forgotten in a restore still has the old id.
+
+Rule 3: only a restored cluster is followed, or one in memory after another in memory. Any other is
+empty by mistake, as when nodes have started without their directories.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from twisted.python.failure import Failure
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.kv.sending.maps import Maps
 from kvtwist.kv.sending.retries import whole_ms
 from kvtwist.kv.view import View
 from kvtwist.wire import commands
@@ -34,9 +38,9 @@ PROBE_KEY: Final = b"kvtwist-probe"
 CLIENTS_MAX: Final = 3
 """So many of the latest successors are kept, in case they return. Each goes on connecting."""
 LEFT: Final = "this client has left that cluster for an earlier one"
-NO_RESTORE: Final = (
-    "shows no sign of a restore, so the nodes may have lost all data: mirrors and registrations "
-    "follow it anyway. Restore a backup; to keep a client from following, pin its cluster id"
+NOT_RESTORED: Final = (
+    "was not restored from a backup, so mirrors and registrations do not follow it: start the "
+    "nodes with their data, or restore a backup. To use the new cluster, restart this program"
 )
 
 
@@ -46,13 +50,15 @@ _Client = TypeVar("_Client", bound=View)
 class Successor(Generic[_Client]):
     """The clients of later clusters. *connect* makes a new one for the addresses of *links*."""
 
-    def __init__(self, links: Links, connect: Callable[[], _Client]) -> None:
+    def __init__(self, links: Links, maps: Maps, connect: Callable[[], _Client]) -> None:
         self._links = links
+        self._maps = maps
         self._connect = connect
         self._clients: list[_Client] = []  # the last one is followed
         self._callers: list[Deferred[_Client | None]] = []
         self._asking: Deferred[None] | None = None
         self._is_probing = False
+        self._refused_id = ""
 
     def find(self) -> Deferred[_Client | None]:
         """The client of the cluster to follow; ``None`` for the client's own."""
@@ -86,8 +92,19 @@ class Successor(Generic[_Client]):
         client.links.former_id = self._all_links()[-1].cluster_id
         found = await client.runner.topology(client.timeout_seconds, True)
         is_new = found.cluster_id not in ("", *(each.cluster_id for each in self._all_links()))
-        if is_new and not await self._return_to_first_serving(self._all_links()):
-            self._move_to(client, found)
+        if not is_new or await self._return_to_first_serving(self._all_links()):
+            return
+        if self._may_follow(found):
+            self._move_to(client)
+        elif found.cluster_id != self._refused_id:
+            self._refused_id = found.cluster_id
+            self._links.log.error(f"the new cluster {found.cluster_id[:8]}", NOT_RESTORED)
+
+    def _may_follow(self, found: PartitionMap) -> bool:
+        if found.settings.durable:
+            return floor_of(each.identity for each in found.members) > 0
+        followed = (self._clients[-1].runner.leaders.maps if self._clients else self._maps).current
+        return followed is not None and not followed.settings.durable
 
     def _answered(self, result: Failure | None, client: _Client) -> None:
         if result is not None:
@@ -99,7 +116,7 @@ class Successor(Generic[_Client]):
             if not caller.called:  # the callback of another one may have cancelled it
                 caller.callback(self._clients[-1] if self._clients else None)
 
-    def _move_to(self, client: _Client, found: PartitionMap) -> None:
+    def _move_to(self, client: _Client) -> None:
         if self._links.is_stopped:
             return
         client.links.log, client.links.on_call = self._links.log, self._links.on_call
@@ -108,8 +125,6 @@ class Successor(Generic[_Client]):
             self._clients.pop(0).runner.close()
         news = "is another one now: only mirrors and registrations follow it"
         self._links.log_change("the cluster", news)
-        if not floor_of(each.identity for each in found.members):
-            self._links.log.error(f"the new cluster {found.cluster_id[:8]}", NO_RESTORE)
         if not self._is_probing:
             self._is_probing = True
             Deferred.fromCoroutine(self._probe_earlier()).addErrback(log_if_bug)

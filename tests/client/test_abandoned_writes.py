@@ -224,7 +224,7 @@ class OwnLogsTests(SharedLogTests):
 
     def test_an_update_deletes_a_key_that_is_still_missing(self):
         relay = self.abandon(lambda: self.kv.put("new", "old"))
-        self.assertIsNone(self.result(self.kv.update("new", lambda _: None)))
+        self.assertIsNone(self.result(self.kv.update("new", lambda _: Delete("new"))))
         self.deliver(relay)
         self.assertIsNone(self.value("new"))
 
@@ -235,7 +235,7 @@ class OwnLogsTests(SharedLogTests):
             relays[:] = relays or [StalledRelay(self.host)]
             return (record.value if record else b"") + letter
 
-        self.kv.update("new", lambda _: None)  # the next ones queue behind it
+        self.kv.update("new", lambda _: Delete("new"))  # the next ones queue behind it
         first, second = (
             self.kv.update("new", partial(append, each), held=held) for each in (b"a", b"b")
         )

@@ -7,7 +7,7 @@ from math import nan
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import blocking
-from kvtwist.client import Client, Condition, Get, Put
+from kvtwist.client import Client, Condition, Delete, Get, Put
 from kvtwist.errors import ConfigurationError, LockLost, ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.testing import SimulatedCluster
 
@@ -98,11 +98,13 @@ class UpdateTests(ClusterCase):
         updates = [kv.update_json("{a}", lambda number: number + 1, held=held) for _ in range(3)]
         self.assertEqual(sorted(map(self.result, updates)), [2, 3, 4])
         self.assertTrue(50 < self.result(kv.get("{a}")).ttl_seconds < 61)
-        self.result(kv.update("{a}", lambda _: None, held=held))
+        self.result(kv.update("{a}", lambda _: Delete("{a}"), held=held))
         self.assertIsNone(self.result(kv.get("{a}")))
         self.result(kv.delete("{a}lock"))
         self.assertRaises(LockLost, self.result, kv.update("{a}", lambda _: "late", held=held))
-        self.assertRaises(LockLost, self.result, kv.update("{a}", lambda _: None, held=held))
+        self.assertRaises(
+            LockLost, self.result, kv.update("{a}", lambda _: Delete("{a}"), held=held)
+        )
         self.assertIsNone(self.result(kv.get("{a}")))
 
     def test_nan_is_not_json(self):

@@ -127,24 +127,62 @@ class LifetimeTests(SynchronousTestCase):
         self.assertLess(len(truth), 20)
         self.assertEqual(mirror, truth)
 
+    def replaced_by(self, new):
+        mirror = self.result(self.kv.mirror("m/"))
+        registering = self.cluster.client().register("m/me", "here")
+        self.result(Deferred.fromCoroutine(registering.__aenter__()))
+        self.cluster.run(1)
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        new.network = self.cluster.network
+        new.found()
+        new.run(30)
+        return mirror
+
+    def test_all_nodes_in_memory_restart(self):
+        mirror = self.replaced_by(MemoryCluster(3))
+        self.assertEqual((mirror.is_in_sync, mirror.copy()), (True, {b"m/me": b"here"}))
+
+    def test_an_empty_cluster_with_disks_takes_their_place(self):
+        mirror = self.replaced_by(DurableCluster(3, 4))
+        self.assertEqual((mirror.is_in_sync, len(mirror)), (False, 21))
+
 
 class RestoreTests(RestoreCase):
     snapshot = False
 
-    def test_an_empty_cluster_is_followed_with_an_error(self):
+    def test_an_empty_cluster_is_not_followed(self):
+        self.assert_not_followed(DurableCluster(3, 4))
+
+    def test_a_cluster_in_memory_is_not_followed(self):
+        self.assert_not_followed(MemoryCluster(3))
+
+    def assert_not_followed(self, empty):
+        self.result(self.begin_backup())
         reader, writer, lines = self.cluster.client(), self.cluster.client(), Lines(self)
         reader._kv.links.log = writer._kv.links.log = StandardLog()
         mirror = self.result(reader.mirror("key-", snapshot=self.snapshot))
-        self.result(Deferred.fromCoroutine(writer.register("key-me", "here").__aenter__()))
+        registration = self.result(
+            Deferred.fromCoroutine(writer.register("me", "here").__aenter__())
+        )
+        before = mirror.copy()
         for number in (1, 2, 3):
             self.cluster.crash(number)
-        empty = DurableCluster(3, 4)
         empty.network = self.cluster.network
         empty.found()
         empty.run(30)
-        self.assertEqual((mirror.is_in_sync, mirror.copy()), (True, {b"key-me": b"here"}))
+        self.assertEqual((mirror.is_in_sync, mirror.copy(), len(before)), (False, before, 40))
+        self.assertFalse(registration.is_registered)
+        self.assertEqual(self.result(empty.client().count("")), 0)
         errors = [each.getMessage() for each in lines.records if each.levelname == "ERROR"]
-        self.assertEqual(["no sign of a restore" in each for each in errors], [True, True])
+        self.assertEqual(["was not restored" in each for each in errors], [True, True])
+        for number in (1, 2, 3):
+            empty.crash(number)
+        restored = self.new_cluster([self.file] * 3)
+        restored.network = self.cluster.network
+        restored.found()
+        restored.run(30)
+        self.assertEqual((mirror.is_in_sync, registration.is_registered), (True, True))
 
     def test_a_restored_cluster(self):
         """The mirror goes back to the backup, follows the new cluster, and leaves no connection."""

@@ -235,13 +235,27 @@ class OnDisk(DurableCase):
         def add(record: Record | None) -> bytes | None:
             if record is None:
                 return b"1"
-            return None if record.value == b"111" else record.value + b"1"
+            return Delete("key") if record.value == b"111" else record.value + b"1"
 
         for expected in (b"1", b"11", b"111", None, b"1"):
             record = self.result(self.client.update("key", add))
             self.assertEqual(None if record is None else record.value, expected)
             self.assertEqual(self.result(self.client.get("key")), record)
-        self.assertIsNone(self.result(self.client.update("none", lambda record: None)))
+        self.assertIsNone(self.result(self.client.update("none", lambda _: Delete("none"))))
+
+    def test_an_update_deletes_only_on_request(self):
+        self.result(self.client.put("key", "kept"))
+        for key in ("key", "none"):
+            with self.assertRaisesRegex(TypeError, r"or Delete\(key\), not None"):
+                self.result(self.client.update(key, lambda _: None))
+        for wrong in (Delete("other"), Delete("key", 1)):
+            with self.assertRaisesRegex(ValueError, r"return Delete\('key'\)"):
+                self.result(self.client.update("key", lambda _, wrong=wrong: wrong))
+        self.assertEqual(self.value("key"), b"kept")
+        self.assertIsNone(
+            self.result(self.client.with_prefix("k").update("ey", lambda _: Delete(b"ey")))
+        )
+        self.assertIsNone(self.result(self.client.get("key")))
 
     def test_updates_at_the_same_time(self) -> None:
         """No update is lost, although other clients write in between."""

@@ -1,6 +1,7 @@
 """Mirrors and registrations follow a restored cluster, but no stray one, and return to their own.
 
-A stray is a host that has come back empty, as a cluster of its own.
+A stray is a cluster of its own on some of the hosts. These are restored, as in a rehearsal,
+because an empty one is never followed.
 """
 
 import asyncio
@@ -16,7 +17,8 @@ from kvtwist.errors import Unavailable
 from kvtwist.kv.successor import CLIENTS_MAX
 from kvtwist.testing.network import Host
 from tests.client.test_mirror import Listener
-from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, ip_of
+from tests.durable import DurableCluster
 from tests.node.test_restore import RestoreCase
 from tests.seeds import seeds
 from tests.wire.connection.test_link import Names
@@ -105,7 +107,9 @@ class StrayCase(RestoreCase):
 
     def stray(self, *numbers):
         founders = tuple(Address(ip_of(each), PORT) for each in numbers) if numbers[1:] else ()
-        return self.bootstrap(MemoryCluster(partitions=2), "stray", numbers, founders)
+        cluster = DurableCluster(3, self.partitions)
+        cluster.disks |= {each: self.restored_disk(each, self.file) for each in numbers}
+        return self.bootstrap(cluster, "stray", numbers, founders)
 
     def restore(self):
         cluster = self.new_cluster([self.file] * 3, self.partitions)
@@ -144,6 +148,14 @@ class StrayTests(StrayCase):
         self.stray(3)
         self.stop(1, 2)
         self.assert_wait(followers, self.own)
+
+    def test_an_empty_stray_at_the_only_address(self):
+        followers = self.followers(3)
+        self.bootstrap(DurableCluster(3, self.partitions), "empty", (3,), ())
+        self.stop(1, 2)
+        self.assert_wait(followers, self.own)
+        self.start(self.own, 1, 2)
+        self.assert_follow([followers], self.own)
 
     def test_the_only_address(self):
         """Nothing tells this stray from a restored cluster, until the other members are back."""

@@ -7,13 +7,14 @@ import json
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from functools import partial
 from threading import Event
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
 from twisted.python.failure import Failure
 
 from kvtwist import aio, blocking
-from kvtwist.client import Record
+from kvtwist.client import Delete, Record
 from kvtwist.concurrency import group_commit
 from kvtwist.core.key_queues import KeyQueues
 from kvtwist.core.state.steps import Commit
@@ -93,7 +94,7 @@ class RoundTests(RoundCase):
         """The others call their function again, so a token is used only once."""
 
         def consume(record):
-            return None if record else 1 / 0
+            return Delete("n") if record else 1 / 0
 
         clients = [self.new_client() for _ in range(8)]
         await gatherResults([kv.get("n") for kv in clients])
@@ -109,8 +110,8 @@ class RoundTests(RoundCase):
                 kv.update("n", add, ttl_seconds=60),
                 kv.update("n", lambda _: 1 / 0),
                 kv.update("n", add),
-                kv.update("n", lambda _: None),
-                kv.update("n", lambda record: record),
+                kv.update("n", lambda _: Delete("n")),
+                kv.update("n", lambda record: record or Delete("n")),
                 kv.update("n", add),
             ]
         )
@@ -300,11 +301,12 @@ class VersionTests(RoundCase):
         def create(record):
             return 1 / 0 if record and record.version else "mine"
 
-        for update in (
-            lambda change: self.kv.update("a", change),
-            lambda change: self.kv.update_many(["b"], lambda found: {"b": change(found["b"])}),
-        ):
-            ended = await outcomes([update(each) for each in (lambda _: None, *[create] * 8)])
+        def update_many(change):
+            return self.kv.update_many(["b"], lambda found: {"b": change(found["b"])})
+
+        for update, gone in ((partial(self.kv.update, "a"), Delete("a")), (update_many, None)):
+            changes = lambda _, gone=gone: gone, *[create] * 8
+            ended = await outcomes([update(each) for each in changes])
             self.assertEqual(ended.count(ZeroDivisionError), 7)
 
     @simulated

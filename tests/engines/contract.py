@@ -265,7 +265,8 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         async def test(place: Place) -> None:
             client, key = place.clients[0], f"{self.tag}versions"
-            changes, records = [lambda _: None, *[append] * 12] * 2 + [lambda _: None], []
+            delete = [lambda _: Delete(key)]
+            changes, records = [*delete, *[append] * 12] * 2 + delete, []
             async with client.lock(f"{self.tag}versions-lock") as lock:
                 for held in (None, lock):
                     calls = [client.update(key, each, held=held) for each in changes]

@@ -250,7 +250,12 @@ class Teller:
         if kind == "update_many":
             return await self._timed(self._client.update_many(keys, change, held=held))
         (key,) = keys
-        call = self._client.update(key, lambda record: change({key: record})[key], held=held)
+
+        def change_one(record):
+            value = change({key: record})[key]
+            return Delete(key) if value is None else value
+
+        call = self._client.update(key, change_one, held=held)
         record = await self._timed(call)
         topology = self._client._kv.runner.leaders.maps.current
         if record and topology and topology.engine:
