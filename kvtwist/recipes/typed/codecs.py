@@ -76,38 +76,52 @@ class Codec(Generic[T]):
         """`encode` each object. ``None`` stands for a deleted key."""
         return {key: None if new is None else self.encode(key, new) for key, new in changes.items()}
 
-    def merging_encoder(self, olds: Mapping[str, tuple[bytes, T]]) -> Encoder[T]:
+    def merging_encoder(
+        self, olds: Mapping[str, tuple[bytes, T]], is_strict: bool = False
+    ) -> Encoder[T]:
         """Return an `encode_all` that changes only what differs from these stored texts and their
-        objects. Call it before a function modifies the objects."""
+        objects. Call it before a function modifies the objects.
+
+        :param is_strict: see `Merge`.
+        """
         earlier = {}
         for key, (stored, old) in olds.items():
             with self._refusing(key):
                 earlier[key] = stored, self._text(old)
-        return partial(self._encode_merged, earlier)
+        if all(stored == before for stored, before in earlier.values()):
+            return self.encode_all
+        return partial(self._encode_merged, earlier, is_strict)
 
     def _encode_merged(
-        self, earlier: Mapping[str, tuple[bytes, bytes]], changes: Mapping[str, T | None]
+        self,
+        earlier: Mapping[str, tuple[bytes, bytes]],
+        is_strict: bool,
+        changes: Mapping[str, T | None],
     ) -> dict[str, bytes | None]:
         texts = self.encode_all(changes)
         befores = {key: before for key, (_, before) in earlier.items()}
-        afters = befores | texts
+        afters = {key: text for key, text in (befores | texts).items() if text is not None}
         with self._refusing(next(iter(texts), "")):
-            merge = Merge(earlier, {key: text for key, text in afters.items() if text is not None})
-        return {
+            merge = Merge(earlier, afters, is_strict)
+        merged = {
             key: text and self._merged(key, merge, befores.get(key, text), text)
             for key, text in texts.items()
         }
+        with self._refusing(next(iter(texts), "")):
+            merge.check_moves()
+        return merged
 
     def _merged(self, key: str, merge: Merge, before: bytes, after: bytes) -> bytes:
         with self._refusing(key):
             text = merge.text(key)
             read = self._decode(text)
-            if self._checks_round_trip and (
+            if (self._checks_round_trip or merge.is_strict) and (
                 change := self._lost_by_merge(before, after, text, read)
             ):
                 raise ValueError(
                     f"{change.field} would not be read as it was changed, because the stored "
-                    "value has it under another name or in another form: replace it with put"
+                    "value has it under another name or in another form: replace it with put, or "
+                    "pass keep_unknown=False to typed"
                 )
         return text
 

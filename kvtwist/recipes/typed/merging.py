@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from kvtwist.recipes.typed.comparing import MISSING, field_name
 
 _Path = tuple[object, ...]
+_Fields = frozenset[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +34,18 @@ class Merge:
 
     :param earlier: by key, the *stored* text and the one *before*.
     :param afters: by key, the text *after*. A deleted key has none, an unchanged one its *before*.
+    :param is_strict: refuse to change a nested object that has unknown fields. It may have been
+        replaced by another, which must not inherit them.
     """
 
     def __init__(
-        self, earlier: Mapping[str, tuple[bytes, bytes]], afters: Mapping[str, bytes]
+        self,
+        earlier: Mapping[str, tuple[bytes, bytes]],
+        afters: Mapping[str, bytes],
+        is_strict: bool,
     ) -> None:
+        self.is_strict = is_strict
+        self._added: _Path | None = None  # an object that has not moved there
         self._earlier = {key: (*map(_parse, texts),) for key, texts in earlier.items()}
         self._afters = {key: _parse(text) for key, text in afters.items()}
         self._removed = self._find_removed()
@@ -46,6 +55,21 @@ class Merge:
         stored, before = self._earlier.get(key, (MISSING, MISSING))
         found = self._merged(stored, before, self._afters[key], ())
         return _text(found).encode(errors="backslashreplace")  # the escape of a lone surrogate
+
+    def check_moves(self) -> None:
+        """After the last `text`, refuse what may be a move of a changed object, if `is_strict`.
+
+        :raises ValueError: when an object with unknown fields is gone, and another one is new.
+        """
+        if not self.is_strict or self._added is None:
+            return
+        for text, forms in self._removed.items():
+            if forms and any(each.keys() - _parse(text).keys() for each in forms):
+                raise ValueError(
+                    f"{field_name(self._added)} is new, and an object with fields that the type "
+                    "does not know is gone, so it may have moved: move, remove and change objects "
+                    "in separate updates"
+                )
 
     def _find_removed(self) -> dict[str, list[Any]]:
         """Return the stored forms of the removed objects with unknown parts, by their text."""
@@ -70,6 +94,8 @@ class Merge:
                     "separate updates"
                 )
             stored, before = forms.pop(), after
+        elif is_added:
+            self._added = path
         if before == after and not _lacks_fields(stored, before):
             return stored
         if not isinstance(after, dict | list):
@@ -84,6 +110,12 @@ class Merge:
 
         It comes first. If it is stored in another spelling, that one then wins, and is not hidden.
         """
+        if self.is_strict and path and before != after and stored.keys() - before.keys():
+            raise ValueError(
+                f"{field_name(path)} has changed or was replaced, and has fields that the type "
+                "does not know: declare them, or pass keep_unknown=True to typed to keep them, or "
+                "False to drop them"
+            )
         kept = dict.fromkeys(name for name in after if name in before and name not in stored)
         kept |= {name: each for name, each in stored.items() if name in after or name not in before}
         for name, new in after.items():
@@ -103,8 +135,9 @@ class Merge:
         new = {at: _fields(each) for at, each in enumerate(after) if at not in sources}
         _check_removals(stored, before, old.keys() - new.keys(), sources.values(), path)
         moved = {source for at, source in sources.items() if source != at}
+        edited = _edited_in_place(old, new)
         for at in sorted({*old, *moved}) if old and new else ():  # a move may be two changes
-            if _lacks_fields(before[at], stored[at]) and not _is_edited_in_place(at, old, new):
+            if _lacks_fields(before[at], stored[at]) and at not in edited:
                 raise ValueError(
                     f"{field_name((*path, at))} has parts that the type does not know, and it is "
                     "unclear which new element they belong to: remove, change and add the elements "
@@ -165,16 +198,36 @@ def _check_removals(
                 )
 
 
-def _is_edited_in_place(at: int, old: dict[int, set[str]], new: dict[int, set[str]]) -> bool:
-    """Whether the old and the new element at an index share at least as many fields with each other
-    as with any other changed element."""
-    if at not in old or at not in new:
-        return False
-    rivals = [
-        *(old[at] & each for each in new.values()),
-        *(new[at] & each for each in old.values()),
-    ]
-    return len(old[at] & new[at]) == max(map(len, rivals))
+def _edited_in_place(old: dict[int, _Fields], new: dict[int, _Fields]) -> set[int]:
+    """The indexes whose old and new element share at least as many fields with each other as with
+    any other changed element."""
+    is_closer_to_old, is_closer_to_new = _search(old.values()), _search(new.values())
+    return {
+        at
+        for at in old.keys() & new.keys()
+        if not (is_closer_to_new(old[at], new[at]) or is_closer_to_old(new[at], old[at]))
+    }
+
+
+def _search(elements: Iterable[_Fields]) -> Callable[[_Fields, _Fields], bool]:
+    """Return a test of whether one of *elements* shares more fields with a given element than its
+    partner among them does. It compares only those that have a rare field of the element."""
+    holders: dict[str, list[_Fields]] = {}
+    for element in {*elements}:
+        for field in element:
+            holders.setdefault(field, []).append(element)
+
+    @cache
+    def shares_over(fields: _Fields, count: int) -> bool:
+        # Such an element lacks fewer of the fields than are searched here.
+        rarest = sorted(fields, key=lambda each: len(holders[each]))[: max(0, len(fields) - count)]
+        return any(len(fields & each) > count for field in rarest for each in holders[field])
+
+    def is_closer(element: _Fields, partner: _Fields) -> bool:
+        of_others = (each for each in element if len(holders.get(each, ())) > (each in partner))
+        return shares_over(frozenset(of_others), len(element & partner))
+
+    return is_closer
 
 
 def _equal_pairs(ones: list[Any], others: list[Any]) -> dict[int, int]:
@@ -211,9 +264,10 @@ def _lacks_fields(one: Any, other: Any) -> bool:
     )
 
 
-def _fields(element: Any) -> set[str]:
+def _fields(element: Any) -> _Fields:
     parts = enumerate(element) if isinstance(element, list) else ()
-    return {_text([*each]) for each in (element.items() if isinstance(element, dict) else parts)}
+    pairs = element.items() if isinstance(element, dict) else parts
+    return frozenset(_text([*each]) for each in pairs)
 
 
 def _parse(text: bytes | str) -> Any:

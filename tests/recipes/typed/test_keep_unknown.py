@@ -3,6 +3,7 @@
 import json
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from typing import ClassVar
 from uuid import UUID, uuid4
 
 from hypothesis import given
@@ -11,6 +12,7 @@ from pydantic import BaseModel, Field, OnErrorOmit
 from twisted.trial.unittest import SynchronousTestCase
 
 import tests.properties  # noqa: F401
+from kvtwist.recipes.typed import merging
 from kvtwist.recipes.typed.codecs import Codec
 from tests.cluster import MemoryCluster
 
@@ -55,12 +57,14 @@ STORED = (
 FIG, KIWI = json.loads(STORED)["lines"]
 
 
-class KeepUnknownTests(SynchronousTestCase):
+class OrderCase(SynchronousTestCase):
+    options: ClassVar = {}
+
     def setUp(self):
         cluster = MemoryCluster(1)
         cluster.found()
         self.kv, self.result = cluster.client(), cluster.network.result_of
-        self.orders = self.kv.typed("", Order, keep_unknown=True)
+        self.orders = self.kv.typed("", Order, **self.options)
         self.result(self.kv.put("k", STORED))
 
     def stored(self):
@@ -72,13 +76,67 @@ class KeepUnknownTests(SynchronousTestCase):
         self.result(self.orders.update("k", lambda order: (modify(order), order)[1]))
         return json.loads(self.stored())
 
+
+class DefaultTests(OrderCase):
+    def assert_refused(self, modify, message):
+        self.assertRaisesRegex(ValueError, message, self.after, modify)
+        self.assertEqual(self.stored(), STORED)
+
+    def test_unknown_fields_stay(self):
+        self.after(lambda order: setattr(order, "name", "b"))
+        self.assertEqual(self.stored(), STORED.replace('"name":"a"', '"name":"b"'))
+        self.result(self.orders.update_many(["k"], lambda old: {"k": replace(old["k"], name="a")}))
+        self.assertEqual(self.stored(), STORED)
+
+    def test_objects_with_unknown_fields_may_stay_move_and_go(self):
+        found = self.after(lambda order: order.lines.insert(0, Line("plum")))
+        self.assertEqual(found["lines"], [{"sku": "plum", "count": 1}, FIG, KIWI])
+        found = self.after(lambda order: order.by_shop.update(y=order.lines.pop(), z=Line("nut")))
+        self.assertEqual((found["by_shop"]["y"], found["by_shop"]["x"]["new"]), (KIWI, [1000]))
+        self.assertIsNone(self.after(lambda order: setattr(order, "address", None))["address"])
+
+    def test_a_nested_object_inherits_nothing(self):
+        for modify, name in (
+            (lambda order: setattr(order, "address", Address(city="Bonn")), "address"),
+            (lambda order: setattr(order.lines[1], "count", 5), "lines.1"),
+            (lambda order: order.by_shop.update(x=Line("nut")), "by_shop.x"),
+        ):
+            self.assert_refused(modify, f"the field {name} has changed .* keep_unknown=True")
+
+    def test_a_nested_object_without_unknown_fields_may_change(self):
+        self.result(self.kv.put("k", '{"name":"a","banned":true,"address":{"city":"Oslo"}}'))
+        self.result(self.orders.update("k", lambda old: replace(old, address=Address(city="Bonn"))))
+        found = json.loads(self.stored())
+        self.assertEqual((found["banned"], found["address"]), (True, {"city": "Bonn"}))
+
+    def test_an_object_that_moves_and_changes_loses_nothing(self):
+        def move(order):
+            order.by_shop["y"] = replace(order.by_shop.pop("x"), count=7)
+
+        self.assert_refused(move, "by_shop.y is new.* may have moved")
+        self.result(self.kv.put("k", '{"name":"a","banned":true}'))
+        renaming = self.orders.update_many(
+            ["k", "{k}2"], lambda old: {"k": None, "{k}2": replace(old["k"], name="b")}
+        )
+        self.assertRaisesRegex(ValueError, "may have moved", self.result, renaming)
+
+    def test_no_change_is_hidden_without_the_check_of_round_trips(self):
+        self.result(self.kv.put("k", '{"userName":"a"}'))
+        accounts = self.kv.typed("", Account, check_round_trip=False)
+        renaming = accounts.update("k", lambda old: old.model_copy(update={"user_name": "b"}))
+        self.assertRaisesRegex(ValueError, "keep_unknown=False", self.result, renaming)
+
+
+class KeepUnknownTests(OrderCase):
+    options: ClassVar = {"keep_unknown": True}
+
     def test_all_other_parts_stay_as_they_are_written(self):
         order = self.result(self.orders.update("k", lambda order: replace(order, name="b")))
         self.assertEqual(order.name, "b")
         self.assertEqual(self.stored(), STORED.replace('"name":"a"', '"name":"b"'))
 
-    def test_without_the_keyword(self):
-        self.result(self.kv.typed("", Order).update("k", lambda order: order))
+    def test_dropping(self):
+        self.result(self.kv.typed("", Order, keep_unknown=False).update("k", lambda order: order))
         self.assertNotIn("banned", self.stored())
 
     def test_update_many(self):
@@ -218,6 +276,42 @@ class KeepUnknownTests(SynchronousTestCase):
 
 
 class ListPropertyTests(SynchronousTestCase):
+    ELEMENTS = st.dictionaries(st.integers(0, 5), st.frozensets(st.sampled_from("abcdef")))
+
+    @given(ELEMENTS, ELEMENTS)
+    def test_the_search_agrees_with_a_comparison_of_all_pairs(self, old, new):
+        expected = {
+            at
+            for at in old.keys() & new.keys()
+            if all(len(old[at] & each) <= len(old[at] & new[at]) for each in new.values())
+            and all(len(new[at] & each) <= len(old[at] & new[at]) for each in old.values())
+        }
+        self.assertEqual(merging._edited_in_place(old, new), expected)
+
+    def test_the_comparisons_are_linear(self):
+        """Each element has an id and a shared field, and its other fields change."""
+        compared = []
+
+        class Counted(frozenset):
+            def __rand__(self, other):
+                compared.append(self)
+                return frozenset.__and__(self, other)
+
+            __and__ = __rand__
+
+        def elements(change):
+            return {at: Counted([f"id{at}", "x", *change(at)]) for at in range(1500)}
+
+        for before, after in (
+            (lambda at: ["n0"], lambda at: ["n1"]),
+            (lambda at: [f"n{at}"], lambda at: [f"n{at + 1}"]),
+            (lambda at: [f"n{at % 2}"], lambda at: [f"n{1 - at % 2}"]),
+            (lambda at: [f"n{at % 2}", f"m{at % 2}"], lambda at: [f"n{1 - at % 2}", "m0"]),
+        ):
+            compared.clear()
+            self.assertTrue(merging._edited_in_place(elements(before), elements(after)))
+            self.assertLess(len(compared), 10 * 1500)
+
     @given(st.data(), st.lists(st.integers(1, 3), max_size=5))
     def test_an_unknown_part_stays_with_its_element(self, data, counts):
         """The function reorders, removes, edits and adds. An added element shares no field."""
