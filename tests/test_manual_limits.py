@@ -4,11 +4,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
 from kvtwist.core.cluster import policy, topology
-from kvtwist.core.state import commands, outcomes, scan, steps
+from kvtwist.core.state import commands, fields, outcomes, scan, steps
 from kvtwist.errors import TooLarge
 from kvtwist.node.limits import Limits
-from kvtwist.recipes import semaphores
-from kvtwist.recipes.queues.model import layout
+from kvtwist.recipes import arguments, semaphores
+from kvtwist.recipes.queues.model import failures, layout
+from kvtwist.recipes.queues.scheduling import cron, times
 from kvtwist.recipes.queues.working import worker
 from kvtwist.testing import SimulatedCluster
 from tests.manual import DOCS
@@ -22,6 +23,11 @@ FIXED = {
     "Operations in a batch": commands.OPERATIONS_MAX,
     "Permits of a semaphore": semaphores.LIMIT_MAX,
     "Size of a job's id": layout.ID_BYTES_MAX,
+    "Name of a queue or semaphore": arguments.NAME_BYTES_MAX,
+    "Name of a schedule": times.NAME_BYTES_MAX,
+    "Length of a cron expression": cron.CHARACTERS_MAX,
+    "Stored error of a job": failures.ERROR_CHARACTERS_MAX,
+    "Highest settings": fields.KEY_BYTES_MAX,
     "`concurrency`": worker.CONCURRENCY_MAX,
     "Partitions": topology.PARTITIONS_MAX,
     "Replicas of a partition": topology.REPLICAS_MAX,

@@ -248,15 +248,17 @@ def checked_batch(
             )
     longest = max(len(each.key) for each in (*parts, *conditions))
     if longest > KEY_BYTES_MAX:  # it cannot even be encoded
-        raise TooLarge(
-            f"a key has {longest:,} bytes, which is over every node's key_bytes_max",
-            setting="key_bytes_max",
-            limit=KEY_BYTES_MAX,
-            actual=longest,
-        )
+        raise over_every_limit("key", longest, KEY_BYTES_MAX)
     if not is_batch:
         check_size(conditions, parts)
     return parts, conditions
+
+
+def over_every_limit(what: str, actual: int, limit: int) -> TooLarge:
+    """The error for a key, value or box that no setting of a node allows."""
+    setting, name = f"{what}_bytes_max", "request" if what == "box" else what
+    text = f"a {name} has {actual:,} bytes, which is over every node's {setting}"
+    return TooLarge(text, setting=setting, limit=limit, actual=actual)
 
 
 def _checked(method: str, kind: Any, part: Any, prefix: bytes) -> Any:

@@ -13,14 +13,14 @@ from kvtwist.api.operations import (
 )
 from kvtwist.core.eviction import EVICTABLE_PREFIX
 from kvtwist.core.ring import tag
-from kvtwist.core.text import quoted
+from kvtwist.core.text import excerpt, quoted
 from kvtwist.kv.kv import KV
 
 TTL_SECONDS: Final = 10.0
 TTL_SECONDS_MIN: Final = 1.0
 """A shorter lease could end during an ordinary request."""
-
-_warned: set[str] = set()
+NAME_BYTES_MAX: Final = 1024
+"""A helper key has the name twice. This leaves room in 4 KiB for any id, and a client's prefix."""
 
 
 def checked_lease(ttl_seconds: Duration | None, what: str) -> float:
@@ -44,18 +44,12 @@ def checked_count(name: str, number: int, highest: int) -> int:
     return number
 
 
-def warn_if_evictable(kv: KV, what: str, name: bytes) -> None:
-    """Log the first *what* of this process whose keys the nodes could evict.
-
-    It is not refused, because the name is safe on nodes without a bound. Its helper keys continue
-    with a colon.
-    """
-    if (kv.prefix + name + b":").startswith(EVICTABLE_PREFIX) and what not in _warned:
-        _warned.add(what)
-        kv.links.log.announce(
-            f"the {what} {quoted(kv.prefix + name)}",
-            "can vanish if the nodes have --evictable-bytes-max: choose a name outside the prefix"
-            f" {EVICTABLE_PREFIX.decode()!r}",
+def check_not_evictable(kv: KV, what: str, name: bytes) -> None:
+    """Refuse a *what* whose keys the nodes could evict. Its helper keys continue with a colon."""
+    if (kv.prefix + name + b":").startswith(EVICTABLE_PREFIX):
+        raise ValueError(
+            f"the {what} {excerpt(kv.prefix + name)} could be evicted: choose a name outside the "
+            f"prefix {EVICTABLE_PREFIX.decode()!r}"
         )
 
 
@@ -66,6 +60,10 @@ def helper_prefix(kind: str, name: bytes | str) -> bytes:
     *name*, or else *name* itself.
     """
     given = checked_bytes("name", name)
+    if len(given) > NAME_BYTES_MAX:
+        raise ValueError(
+            f"the name of a {kind} has at most {NAME_BYTES_MAX:,} bytes, not {len(given):,}"
+        )
     prefix = b"%s:kvtwist-%s{%s}:" % (given, kind.encode(), given)
     if tag(prefix) == prefix:
         raise ValueError(f"a {kind} cannot be called {quoted(given)}: its hash tag would be empty")

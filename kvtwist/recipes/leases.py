@@ -15,7 +15,7 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import LockLost, ManyFailed
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
-from kvtwist.recipes.arguments import checked_lease, warn_if_evictable
+from kvtwist.recipes.arguments import check_not_evictable, checked_lease
 from kvtwist.recipes.renewal import GIVEN_BACK, LEASE_OVER, Renewal
 
 _Result = TypeVar("_Result")
@@ -120,7 +120,7 @@ def leased(
     if lease._why_over:
         return fail(_loss(lease._why_over))
     for each in many_keys if key is None else (key,):
-        warn_if_evictable(kv, "leased key", checked_bytes("key", each))
+        check_not_evictable(kv, "leased key", checked_bytes("key", each))
     began = kv.seconds()
 
     def written(result: Any) -> Any:

@@ -12,7 +12,7 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition
-from kvtwist.recipes.arguments import TTL_SECONDS, warn_if_evictable
+from kvtwist.recipes.arguments import TTL_SECONDS, check_not_evictable
 from kvtwist.recipes.elections import Election
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
@@ -61,7 +61,7 @@ class Recipes:
         :raises Unavailable: if an outage lasts that long.
         :raises LockLost: at the end of the block, if the lock was lost.
         """
-        warn_if_evictable(self._kv, "lock", checked_bytes("key", key))
+        check_not_evictable(self._kv, "lock", checked_bytes("key", key))
         return Lock(self._kv, key, ttl_seconds, wait_seconds, value, on_lost)
 
     def lease(
@@ -99,12 +99,12 @@ class Recipes:
         :raises LockTaken: if another process has the key for all of `wait_seconds`.
         :raises Unavailable: if an outage lasts that long.
         """
-        warn_if_evictable(self._kv, "registration", checked_bytes("key", key))
+        check_not_evictable(self._kv, "registration", checked_bytes("key", key))
         return Registering(self._kv, key, value, ttl_seconds, wait_seconds)
 
     def election(self, key: bytes | str) -> Election:
         """Return the `Election` whose leader holds the lock `key`. This sends no request."""
-        warn_if_evictable(self._kv, "election", checked_bytes("key", key))
+        check_not_evictable(self._kv, "election", checked_bytes("key", key))
         return Election(self._kv, key)
 
     def semaphore(
@@ -131,7 +131,7 @@ class Recipes:
         :raises LockLost: at the end of the block, if the permit was lost.
         :raises Refused: if the semaphore is held with another limit.
         """
-        warn_if_evictable(self._kv, "semaphore", checked_bytes("name", name))
+        check_not_evictable(self._kv, "semaphore", checked_bytes("name", name))
         return Permit(self._kv, name, limit, ttl_seconds, wait_seconds, on_lost)
 
     def queue(
@@ -158,7 +158,7 @@ class Recipes:
             that jobs which have failed together do not return together.
         """
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
-        warn_if_evictable(self._kv, "queue", checked_bytes("name", name))
+        check_not_evictable(self._kv, "queue", checked_bytes("name", name))
         return Queue(source_of(self._kv, name, layout, policy))
 
     def queues(

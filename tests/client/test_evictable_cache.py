@@ -1,7 +1,5 @@
 """The option ``EVICTABLE`` of a cache, and the warning that nothing is evicted."""
 
-import asyncio
-import unittest
 from contextlib import ExitStack
 from unittest import mock
 
@@ -9,7 +7,6 @@ from django.core.exceptions import ImproperlyConfigured
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist import aio
 from kvtwist.client import redirects
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.django import eviction_check
@@ -17,7 +14,6 @@ from kvtwist.django.cache import KvtwistCache
 from kvtwist.django.eviction_check import RETRY_SECONDS, warn_unless_evicting
 from kvtwist.node.limits import Limits
 from kvtwist.node.monitoring.responders import StatusResponders
-from kvtwist.recipes import arguments
 from tests.certificates import Certificates
 from tests.client.test_django import DjangoCase
 from tests.cluster import CLIENT_IP, ip_of
@@ -85,23 +81,6 @@ class OptionTests(DjangoCase):
         redirect = redirects.Redirect(frozenset(peers), peers, b"test:")
         with mock.patch.object(redirects, "active", redirect):
             self.assertEqual(checks(lambda cache: cache.set("a", 1), EVICTABLE), 0)
-
-    def test_the_other_clients_warn_of_evictable_names(self):
-        async def with_asyncio():
-            async with aio.Client(self.node.peers) as client:
-                kv = client.with_prefix("kvtwist-evictable:")
-                async with kv.lock("a"):
-                    pass
-
-        def blocking():
-            self.kv.with_prefix("kvtwist-evictable:").queue("a").put("")
-            self.kv.close()  # which waits for the log
-
-        for use in (lambda: asyncio.run(with_asyncio()), blocking):
-            self.patch(arguments, "_warned", set())
-            with unittest.TestCase().assertLogs("kvtwist") as logs:
-                use()
-            self.assertRegex("\n".join(logs.output), "WARNING.*kvtwist-evictable:a.* can vanish")
 
 
 class WarningTests(DurableCase):

@@ -9,6 +9,8 @@ from functools import partial
 from typing import Final
 
 FIELDS: Final = 5
+CHARACTERS_MAX: Final = 500
+"""Enough to list every value of every field."""
 MACROS: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -28,6 +30,8 @@ def checked_cron(text: str) -> Callable[[datetime], datetime]:
     """Return the function from a time to the next one of *text*, or raise `ValueError`."""
     from cronsim import CronSimError
 
+    if len(text) > CHARACTERS_MAX:
+        raise ValueError(f"a schedule has at most {CHARACTERS_MAX} characters, not {len(text):,}")
     *fields, weekdays, zone = _checked_words(text)
     expression = " ".join([*fields, _UP_TO_SUNDAY.sub(r"\1-7", weekdays)])
     after = partial(_after, expression, _checked_zone(text, zone))
@@ -81,7 +85,7 @@ def _checked_zone(text: str, name: str) -> tzinfo:
 
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
-    except KeyError, OSError, ValueError:
+    except KeyError, OSError, ValueError, RecursionError:
         known = {each.lower(): each for each in (*available_timezones(), "UTC")}
     if (spelling := known.get(name.lower(), name)) != name:
         raise ValueError(f"the time zone of {text!r} is case-sensitive: write {spelling}")
