@@ -731,7 +731,8 @@ class CommandLineTests(SynchronousTestCase):
         """Each option reaches the workload."""
         given = (
             "--workload=mixed --read-share=0.9 --in-flight=5 --value-bytes=0 --keys=3 --prefix=x "
-            "--yes --distribution=zipf --zipf-exponent=1.2 --seconds=2.5 --count=9 --seed=4 --no-prepare"
+            "--distribution=zipf --zipf-exponent=1.2 --seconds=2.5 --count=9 --seed=4 "
+            "--no-prepare --yes"
         )
         self.assertEqual(
             self.workload(*given.split()),
