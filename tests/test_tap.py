@@ -256,8 +256,9 @@ class OptionsTests(TapTestCase):
         self.assertEqual(self.parse().limits, Limits())
         for at, each in enumerate(fields(Limits), start=100 << 20):
             option = each.name.replace("_", "-")
+            value = 65535 if option == "key-bytes-max" else at
             self.assertEqual(
-                self.parse(f"--{option}={at}").limits, Limits(**{each.name: at}), option
+                self.parse(f"--{option}={value}").limits, Limits(**{each.name: value}), option
             )
 
     def test_units(self) -> None:
@@ -289,6 +290,9 @@ class OptionsTests(TapTestCase):
             "box-bytes-max",
         ):
             self.assertIn(option, self.mistake("--id=a", f"--{option}=x"))
+
+    def test_no_key_is_longer_than_the_log_can_store(self):
+        self.assertIn("up to 65535 bytes", self.mistake("--key-bytes-max=65536"))
 
     def test_numbers_of_other_alphabets(self) -> None:
         """Digits of other alphabets are refused."""

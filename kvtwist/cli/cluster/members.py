@@ -65,7 +65,7 @@ async def member_list(client: Client, printer: Printer, peers: str) -> int:
     held = replicas_held(topology)
     silent_for, liveness = survey.silent_for(), survey.liveness()
     rows = []
-    for member in topology.members:
+    for member in map(topology.with_zone, topology.members):
         name = member.name
         comes = [each.partition for each in changes if name in each.gets]
         goes = [each.partition for each in changes if name in each.gives]

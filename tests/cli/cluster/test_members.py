@@ -55,9 +55,9 @@ class ListTests(MembersTestCase):
         self.assertEqual(
             self.lines_of(members.member_list, PEERS),
             [
-                "MEMBER  ADDRESS        ZONE  STATE   LIVENESS        NOT HEARD BY  REPLICAS"
+                "MEMBER  ADDRESS            ZONE  STATE   LIVENESS        NOT HEARD BY  REPLICAS"
                 "  TO COME  TO GO",
-                *(f"node-{at}  10.0.0.{at}:8001     -  active  alive for 10 s             -"
+                *(f"node-{at}  10.0.0.{at}:8001  10.0.0.{at}  active  alive for 10 s             -"
                   "         8        -      -" for at in (1, 2, 3)),
             ],
         )  # fmt: skip
