@@ -162,6 +162,8 @@ def _in_order(stored: list[Any], before: list[Any]) -> list[Any]:
 
 def _removed(stored: Any, before: Any, after: Any) -> Iterator[tuple[Any, Any]]:
     """Yield the objects whose place has no object any more, each as stored and as *before*."""
+    if before == after:
+        return
     if isinstance(stored, dict) and isinstance(before, dict):
         if not isinstance(after, dict):
             yield stored, before
