@@ -111,10 +111,12 @@ class OptionTests(SynchronousTestCase):
         self.assertEqual((config.timeout_seconds, config.limits.held_bytes_max), (0.5, 1 << 30))
 
     def test_password_files(self):
-        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        for encoding in ("utf-8", "utf-8-sig"):
             self.password.write_bytes("sä cret\r\n\r\n".encode(encoding))
             config = self.parsed(f"--password-file={self.password}").config
             self.assertEqual(config.password, "sä cret".encode())
+        self.password.write_text("secret", "utf-16")
+        self.assertIn("save it as UTF-8", self.refusal(f"--password-file={self.password}"))
         self.password.write_text("\n")
         self.assertIn("must have one line", self.refusal(f"--password-file={self.password}"))
 

@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from kvtwist.core.address import Address, parse_address
-from kvtwist.core.encoding import encoding_of
+from kvtwist.core.encoding import decode_text
 from kvtwist.errors import ConfigurationError
 
 PORT_DEFAULT: Final = 2379
@@ -119,8 +119,7 @@ def _check(settings: EtcdSettings) -> None:
 
 def _read(path: str) -> str:
     try:
-        data = Path(path).read_bytes()
-        return data.decode(encoding_of(data)).removeprefix("\ufeff")
+        return decode_text(Path(path).read_bytes())
     except OSError as error:
         raise ConfigurationError(f"cannot read {path}: {error.strerror}") from None
     except ValueError:
