@@ -69,6 +69,26 @@ class LostAnswerTests(SynchronousTestCase):
         engine.is_read_only = False
         self.assertEqual(network.result_of(records.writes.write(write)), answer)
 
+    def test_a_failover_loses_the_answer_that_a_retry_has_read(self) -> None:
+        """The write is done again, in the database that remains."""
+        network, engine = self.gateways.network, self.gateways.engine
+        records = partitions_of(self.gateways.nodes[1])._records
+        session = self.gateways.run(records.sessions.open(OpenSession(0, GENERATION, 60_000)))
+        write = Write(0, GENERATION, session.session, 0, 0, (Increment(b"hits", 1),))
+        standby = {**engine._entries}
+        network.result_of(records.writes.write(write))
+
+        async def after_failover(transaction):
+            del engine.write
+            engine._entries = standby
+            return await engine.write(transaction)
+
+        engine.write = after_failover
+        (counted,) = network.result_of(records.writes.write(write)).results
+        self.assertIs(engine._entries, standby)
+        found = network.result_of(self.gateways.client(2).get("hits"))
+        self.assertEqual((found.value, found.version), (b"1", counted.version))
+
     def test_many_keys(self) -> None:
         """More writes than a session has room for all succeed, although answers are lost."""
 

@@ -91,7 +91,8 @@ class SecondGatewayTests(PostgresqlCase):
         self.assertEqual([*scan], [])
         version = writer.put("fig", "", ttl_seconds=0.5)
         until(lambda: not self.server.sql("SELECT 1 FROM kvtwist_entry WHERE key LIKE '%/fig'"))
-        change = next(each for each in watcher.watch(after=scan.cursor) if each.version > version)
+        changes = watcher.watch("fig", after=scan.cursor)  # a stored database has expired keys, too
+        change = next(each for each in changes if each.version > version)
         self.assertEqual((change.key, change.kind), (b"fig", "expired"))
 
     def test_only_the_owner_replaces_a_stored_function(self):

@@ -10,6 +10,7 @@ from kvtwist.errors import EngineUnavailable, OutcomeUnknown
 from kvtwist.node.external import writes
 from kvtwist.node.external.ranges import RangeReads
 from kvtwist.storage.external import DATA, LeaseEnded
+from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import CLIENT_IP, ip_of
 from tests.engines.gateways import Gateways
@@ -132,13 +133,13 @@ class GatewayTests(HistoryCase):
         """The engine does not compare the keys that a write only checks or reads."""
 
         def made(before):
-            def _send(owner, whole, *arguments):
+            def write(owner, whole, *arguments):
                 compared = {k: at for k, at in whole.revisions.items() if k in whole.changes}
                 return before(owner, replace(whole, revisions=compared), *arguments)
 
-            return _send
+            return write
 
-        self.assert_found(lambda patch: patch.replace(writes.ExternalWrites, "_send", made))
+        self.assert_found(lambda patch: patch.replace(GroupedEngine, "write", made))
 
     def test_a_repeated_write_is_found(self):
         """The engine gets no answers to keep."""
