@@ -238,6 +238,7 @@ class FormatTests(RefusalTestCase):
         for start, repeated, limit, says in (
             (b'\n{"key":"', b"x", 1 << 20, "line 2 is too long"),
             (b'key,value\na,"', b"x" * 99 + b"\n", 1 << 20, "line 2 is too long"),
+            (b'key,value\na,"', b"\n", 1 << 20, "line 2: over 65,536"),
             (b"[\n", GOOD.encode() + b",", 1 << 20, "read at once.*--line-bytes-max"),
             (b"", b"A=1\n", 1 << 20, "read at once.*--line-bytes-max"),
             (b"", b"y\n", LINE_BYTES_MAX, "expected JSON"),

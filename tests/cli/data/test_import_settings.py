@@ -58,6 +58,11 @@ class OtherFormatTests(RefusalTestCase):
         self.assertEqual(values(text), {"A": "1", "COLUMNS": "id,key,value", "B": "1,2,3"})
         self.assertEqual(values("a=b,key,value\n1,fig,ripe\n", "csv"), {"fig": "ripe"})
 
+    def test_a_comment_that_may_be_a_header(self):
+        text = "# key,value\nA=1,2\n"
+        self.assert_refused(text, r"\Aline 1: .*--format=env or csv")
+        self.assertEqual((values(text, "env"), values(text, "csv")), ({"A": "1,2"}, {"A=1": "2"}))
+
     def test_the_extension_decides_only_in_doubt(self):
         for name in ("a.env", "dir/.env", ".env.local"):
             self.assertEqual(values('A="\nkey,value\n"', name=name), {"A": "\nkey,value\n"})

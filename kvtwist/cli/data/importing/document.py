@@ -13,8 +13,8 @@ from kvtwist.errors import ConfigurationError
 HEAD_LETTERS: Final = 1 << 16
 """The format must show in the lines that begin within so many characters."""
 ITEM_BYTES: Final = 16
-"""A record may have one cell or JSON item for so many bytes of ``--line-bytes-max``. In memory,
-even an empty item takes over 60 bytes."""
+"""A record may have one cell, line or JSON item for so many bytes of ``--line-bytes-max``. In
+memory, even an empty item takes over 60 bytes."""
 BOM: Final = "\ufeff"
 """It also stands where two files were joined."""
 STORED: Final = ("key", "keybase64", "value", "valuebase64", "ttlseconds", "consulflags")
@@ -65,7 +65,11 @@ class Document(Source):
 
     def check_items(self, count: int, line: int) -> None:
         if count > self.items_max:
-            raise bad_input(line, f"over {self.items_max:,} cells or items: raise --line-bytes-max")
+            raise bad_input(line, f"over {self.items_max:,} items or lines: raise --line-bytes-max")
+
+    def too_long_for_memory(self, line: int = 0) -> ConfigurationError:
+        """It names no line, since the one that is being read may be innocent."""
+        return ConfigurationError("a record or document is too large for the memory of kvcli")
 
     def head(self) -> list[str]:
         """Take the first lines."""

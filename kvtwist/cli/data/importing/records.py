@@ -79,6 +79,8 @@ def _rows(document: Document) -> Iterator[Row]:
     number, line = next(statements, (1, ""))
     may_be_env = document.format is None and (not line or ASSIGNMENT.match(line))
     if not (may_be_env and is_named_env(document.name)) and (layout := find_layout(document, head)):
+        if may_be_env and line and layout.start < number:
+            raise bad_input(layout.start, "a comment or a header: pass --format=env or csv")
         return table_rows(document, head, layout)
     if may_be_env:
         return env_rows(document, head)

@@ -155,7 +155,7 @@ def _cells(
         for number, line in enumerate(rest, layout.start + 1):
             if not letters:
                 first, written = number, line
-            letters, items = letters + len(line), items + line.count(layout.delimiter)
+            letters, items = letters + len(line), items + 1 + line.count(layout.delimiter)
             document.check_length(letters, first)
             document.check_items(items, first)
             yield line
