@@ -23,8 +23,10 @@ VENV = Path("/opt/kvtwist")
 
 
 def read_config() -> str:
-    data = CONFIG.read_bytes()
-    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+    text = CONFIG.read_bytes().decode("utf-8-sig", "surrogateescape")
+    if re.search("[\0\udc80-\udcff]", text):  # UTF-16 can be valid UTF-8, with NUL bytes
+        raise ValueError(f"{CONFIG} is not UTF-8 text: save it as UTF-8")
+    return text
 
 
 def write_config(text: str) -> None:

@@ -25,6 +25,11 @@ _TRUTH: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
+_DEEP_KEY: Final = re.compile(
+    r"""^[ \t\[]*+(?:(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){16}""",
+    re.MULTILINE,
+)
+"""`tomllib` needs quadratic memory for the parts of a key, and no option has more than one."""
 _OF_A_SERVICE: Final = re.compile(
     r"\w*_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp)://)"
 )
@@ -140,6 +145,9 @@ def _load(name: str) -> dict[str, Any]:
         if len(data) > FILE_BYTES_MAX:
             raise ValueError("it is larger than 1 MiB")
         text = decode_text(data)
+        if found := _DEEP_KEY.search(text):
+            line = text.count("\n", 0, found.start()) + 1
+            raise ValueError(f"line {line} has a dotted key: write options outside any table")
         return tomllib.loads(text)
     except OSError as error:
         raise ConfigurationError(f"cannot read --config={name}: {error.strerror}") from None

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from twisted.logger import Logger
 
-from kvtwist.core.encoding import encoding_of
+from kvtwist.core.encoding import decode_text
 from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError, HelloRefused
 from kvtwist.tls_transport import explain
@@ -139,7 +139,7 @@ def _read(path: Path) -> bytes:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise ValueError("it has more than 1 MiB, so it is no certificate")
-        encoding_of(data)  # refuses UTF-32
+        plain_pem(data)  # refuses UTF-16
     return data
 
 
@@ -175,9 +175,9 @@ def plain_pem(data: bytes) -> bytes:
     """A PEM file as ASCII with LF and without blank lines, however an editor has saved it. Text
     between the blocks is a comment, in any encoding.
 
-    :raises ValueError: for UTF-32.
+    :raises ValueError: for UTF-16.
     """
-    text = data.decode(encoding_of(data), "ignore").encode("ascii", "ignore")
+    text = decode_text(data, "ignore").encode("ascii", "ignore")
     # The headers of a key in OpenSSL's traditional encryption must end with a blank line.
     lines = (line for line in text.splitlines() if line.strip())
     return b"".join(line + (b"\n\n" if line.startswith(b"DEK-Info:") else b"\n") for line in lines)
@@ -208,13 +208,10 @@ def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
     OpenSSL reads them only from a file. It gets a converted text through pipes, so that the key
     never reaches a disk. The empty password keeps it from asking at the terminal.
     """
-    is_utf_8 = encoding_of(data) == "utf-8"
-    is_plain = is_utf_8 and codecs.BOM_UTF8 not in data and data.count(b"\r") == data.count(b"\r\n")
+    is_plain = codecs.BOM_UTF8 not in data and data.count(b"\r") == data.count(b"\r\n")
     is_plain = is_plain and not any(map(_BLANK_LINE.search, _BLOCK.findall(data)))
-    if is_plain or (is_utf_8 and sys.platform == "win32"):  # OpenSSL itself skips a leading BOM
+    if is_plain or sys.platform == "win32":  # OpenSSL itself skips a leading BOM
         context.load_cert_chain(path, password="")
-    elif sys.platform == "win32":
-        raise ValueError("it is UTF-16: save it as UTF-8")
     else:
         load_from_memory(context, plain_pem(data))
 

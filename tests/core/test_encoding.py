@@ -1,4 +1,7 @@
-"""Text files in the encodings that editors save."""
+"""Text files are UTF-8, with or without a BOM."""
+
+import runpy
+from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -6,19 +9,27 @@ from kvtwist.core.encoding import decode_text
 
 
 class DecodeTests(SynchronousTestCase):
-    def test_every_encoding_gives_the_same_text(self):
+    def test_a_bom_changes_nothing(self):
         for text in ("", "a", "\n", 'id = "nö😀"\r\n', "鍵,value\n"):
-            for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
-                for bom in ("", "\ufeff"):
-                    self.assertEqual(decode_text((bom + text).encode(encoding)), text)
-
-    def test_a_zero_byte_is_no_sign_of_utf_16(self):
-        self.assertEqual(decode_text(b"put a \0\n"), "put a \0\n")
+            for encoding in ("utf-8", "utf-8-sig"):
+                self.assertEqual(decode_text(text.encode(encoding)), text)
 
     def test_other_encodings(self):
-        for data, message in (
-            ("a\nö".encode("latin-1"), "line 2 is not UTF-8"),
-            ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-8"),
-            ("a".encode("utf-32"), "UTF-32"),
+        for data, line in (
+            ("a\nö".encode("latin-1"), 2),
+            (b"\xef\xbb\xbfa\n\xf6", 2),
+            *(("a\nb".encode(each), 1) for each in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
         ):
-            self.assertIn(message, str(self.assertRaises(ValueError, decode_text, data)))
+            message = f"line {line} is not UTF-8 text: save the file as UTF-8"
+            self.assertEqual(str(self.assertRaises(ValueError, decode_text, data)), message)
+
+    def test_the_systemd_scripts_read_the_same_files(self):
+        """They cannot import kvtwist on a host."""
+        script = Path(__file__).parents[2] / "contrib/systemd/host.py"
+        read = runpy.run_path(str(script))["read_config"]
+        read.__globals__["CONFIG"] = path = Path(self.mktemp())
+        path.write_text('zone = "ö"', "utf-8-sig")
+        self.assertEqual(read(), 'zone = "ö"')
+        for encoding in ("latin-1", "utf-16", "utf-16-be"):
+            path.write_text('zone = "ö"' if encoding == "latin-1" else "a = 1", encoding)
+            self.assertIn("save it as UTF-8", str(self.assertRaises(ValueError, read)))

@@ -1,6 +1,7 @@
 """Options from ``KVNODE_`` variables and from ``--config``."""
 
 import os
+import tomllib
 from pathlib import Path
 from unittest import mock
 
@@ -76,11 +77,21 @@ class SourcesTests(TapTestCase):
         text = 'id = "a"\r\npeers = [":8001", ":8002"]\r\ndata_dir = "d"\r\nbackups-max = 2\r\n'
         flags = ("--id=a", "--peers=:8001,:8002", "--backups-max=2")
         expected = self.parse(*flags, f"--data-dir={self.file.parent}/d").config
-        for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+        for encoding in ("utf-8", "utf-8-sig"):
             self.assertEqual(self.parse(file=text.encode(encoding)).config, expected, encoding)
         self.assertEqual(self.parse(KVNODE_CONFIG=str(self.file)).config, expected)
         listed = self.parse(file='dismiss = ["0123abcd", "4567abcd"]').config
         self.assertEqual(listed.dismiss, ("0123abcd", "4567abcd"))
+
+    def test_utf_16_is_refused(self):
+        for encoding in ("utf-16", "utf-16-le", "utf-16-be"):
+            self.assertIn("save the file as UTF-8", self.mistake(file="id = 'a'".encode(encoding)))
+
+    def test_a_deep_key_is_not_parsed(self):
+        self.patch(tomllib, "loads", self.fail)
+        for start, part in (("", "a."), ("[[", '"a\\"" . '), (" [ ", "'.'.")):
+            said = self.mistake(file=f"id = 'a'\n{start}{part * 900}a = 1")
+            self.assertIn("line 2 has a dotted key", said)
 
     def test_empty_file_creates_no_cluster(self):
         data = Path(self.mktemp())

@@ -47,14 +47,21 @@ class FileTests(TlsTestCase):
     """The file of a process."""
 
     def test_as_editors_save_it(self) -> None:
-        """A BOM, UTF-16 and other line ends change nothing, and no descriptor stays open."""
+        """A BOM and other line ends change nothing, and no descriptor stays open."""
         path = self.certificates.node("node-1")
         text, own, descriptors = path.read_text(), Tls(path).own, len(os.listdir("/dev/fd"))
-        for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+        for encoding in ("utf-8", "utf-8-sig"):
             for line_end in ("\n", "\r\n", "\r", "\n\n", "\r\n \r\n"):
                 path.write_bytes(text.replace("\n", line_end).encode(encoding))
                 self.assertEqual(Tls(path).own, own)
         self.assertLessEqual(len(os.listdir("/dev/fd")), descriptors)
+
+    def test_utf_16_is_refused(self) -> None:
+        path = self.certificates.node("node-1")
+        text = path.read_text()
+        for encoding in ("utf-16", "utf-16-le", "utf-16-be"):
+            path.write_text(text, encoding)
+            self.assert_unusable(path, "save the file as UTF-8")
 
     def test_own_certificate(self) -> None:
         """A process knows its own name and rights from its file."""

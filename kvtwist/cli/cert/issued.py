@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvtwist.core.cluster.policy import SERIAL
-from kvtwist.core.encoding import encoding_of
+from kvtwist.core.encoding import decode_text
 from kvtwist.core.rights import Principal, read_principal
 from kvtwist.errors import ConfigurationError, KvtwistError
 
@@ -37,7 +37,7 @@ class Issued:
         complain, text = warn or _refuse, ""
         try:
             data = b"" if warn and not path.exists() else path.read_bytes()
-            text = data.decode(encoding_of(data), "replace").replace("\ufeff", "")
+            text = decode_text(data, "replace")
         except ValueError as error:
             complain(f"cannot use {path}: {error}")
         except OSError as error:
@@ -92,11 +92,10 @@ def append(directory: Path, serial: str, note: str, holder: Principal) -> None:
     """:raises ConfigurationError: when the list cannot be written."""
     try:
         with open(directory / ISSUED, "a+b") as file:
-            file.seek(0)  # an editor may have saved it as UTF-16, or without the last line end
-            data = file.read()
-            encoding = encoding_of(data)
-            start = "\n" if data and not data.endswith("\n".encode(encoding)) else ""
-            file.write(f"{start}{serial} {note} {holder.uri}\n".encode(encoding))
+            file.seek(0)  # an editor may have saved it without the last line end
+            text = decode_text(file.read(), "replace")
+            start = "\n" if text and not text.endswith("\n") else ""
+            file.write(f"{start}{serial} {note} {holder.uri}\n".encode())
     except ValueError as error:
         raise ConfigurationError(f"cannot write {ISSUED}: {error}") from error
     except OSError as error:

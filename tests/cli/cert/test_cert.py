@@ -9,8 +9,9 @@ from pathlib import Path
 from cryptography import x509
 
 from kvtwist.cli.cert.authority import read_certificate
-from kvtwist.cli.cert.issued import Issued
+from kvtwist.cli.cert.issued import Issued, append
 from kvtwist.core.rights import read_principal
+from kvtwist.errors import ConfigurationError
 from tests.cli.test_main import CommandLineTestCase
 
 
@@ -44,17 +45,26 @@ class CertTests(CommandLineTestCase):
         self.assertEqual(self.uri_in("node-2.pem"), "kvtwist:node/node-2")
         self.assertEqual(self.uri_in("admin.pem"), "kvtwist:admin/admin")
 
-    def test_files_in_utf_16(self) -> None:
+    def test_files_from_windows(self) -> None:
         """All files that the commands read may have passed through PowerShell."""
         self.cert("init")
         shown, serials = self.cert("show", "admin.pem"), Issued(Path()).serials_of(["admin"])
         for path in self.directory.iterdir():
-            path.write_text(path.read_text().replace("\n", "\n\n"), "utf-16", newline="\r\n")
+            path.write_text(path.read_text().replace("\n", "\n\n"), "utf-8-sig", newline="\r\n")
         self.assertEqual(self.cert("show", "admin.pem"), shown)
         self.assertEqual(Issued(Path()).serials_of(["admin"]), serials)
         self.cert("node", "n", "--also-trust=ca.pem", "--days=2w")
         self.assertEqual(self.uri_in("n.pem"), "kvtwist:node/n")
         self.assertEqual(len(Issued(Path()).serials_of(["admin", "n"])), 2)
+
+    def test_a_list_in_utf_16_is_neither_read_nor_appended_to(self) -> None:
+        self.cert("init")
+        path = Path("issued.txt")
+        holder = next(iter(Issued(Path()).holders.values()))
+        path.write_bytes(data := path.read_text().encode("utf-16-le"))
+        for use in (lambda: Issued(Path()), lambda: append(Path(), "1", "revoked", holder)):
+            self.assertIn("as UTF-8", str(self.assertRaises(ConfigurationError, use)))
+        self.assertEqual(path.read_bytes(), data)
 
     def test_an_edited_list(self) -> None:
         self.cert("init")
