@@ -80,7 +80,8 @@ def import_(
     etcd         etcdctl get "" --prefix -w json
     consul       consul kv export; use the --prefix and --meta-prefix of the HTTP proxy
 
-    Each key gets a new version. Numbers and objects are stored as their JSON text.
+    Each key gets a new version. Numbers and objects are stored as their JSON text. Binary data
+    goes into key_base64 or value_base64.
 
     The whole input is read first, and waits in TMPDIR. If it looks damaged, can be read in two
     ways, has a time to live that would be lost, or has no keys, the exit code is 2 and nothing is
