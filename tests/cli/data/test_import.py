@@ -125,6 +125,10 @@ class FormatTests(RefusalTestCase):
         self.assertEqual(notes, "line 1 (item 1): ignored the field 'slot'")
         self.assert_refused(text, "expected a JSON object", "flat")
 
+    def test_binary_columns(self):
+        text = "Key (base64),name,value,valueBase64\n/w==,,1,\nYQ==,b,,/w==\n"
+        self.assertEqual(read(text)[0], [(b"\xff", b"1", None), (b"a", b"\xff", None)])
+
     def test_two_fields_for_one_thing(self):
         for text in (
             '{"key":"a","value":"s3cret","Value":"c"}',

@@ -17,10 +17,10 @@ ITEM_BYTES: Final = 16
 memory, even an empty item takes over 60 bytes."""
 BOM: Final = "\ufeff"
 """It also stands where two files were joined."""
-STORED: Final = ("key", "keybase64", "value", "valuebase64", "ttlseconds", "consulflags")
+STORED: Final = ("key", "key_base64", "value", "value_base64", "ttl_seconds", "consul_flags")
 _KNOWN: Final = (
     *STORED,
-    *("consultagged", "version", "flags", "lease", "session", "createrevision", "modrevision"),
+    *("consul_tagged", "version", "flags", "lease", "session", "createrevision", "modrevision"),
     *("createindex", "modifyindex", "lockindex"),
 )
 _SYNONYMS: Final = {"name": "key", "keys": "key", "val": "value", "values": "value"}
@@ -119,7 +119,7 @@ def roles(names: tuple[str, ...]) -> tuple[str, ...]:
     plain = [*map(plain_name, names)]
     proper = {name.removesuffix("base64") for name in plain}
     known = {name: role for name, role in _SYNONYMS.items() if role not in proper}
-    known |= zip(_KNOWN, _KNOWN, strict=True)
+    known |= {name.replace("_", ""): name for name in _KNOWN}
     return tuple(known.get(name, written) for name, written in zip(plain, names, strict=True))
 
 

@@ -114,28 +114,28 @@ def _is_encoded_text(decoded: bytes) -> bool:
 
 
 def _record(document: Document, place: str, fields: _Fields) -> Record:
-    if "key" not in fields and "keybase64" not in fields:
+    if "key" not in fields and "key_base64" not in fields:
         raise ValueError(_why_keyless(place, fields, document.format))
     if document.format == "etcd":  # it leaves out an empty value
-        fields["keybase64"] = fields.pop("key", None)
-        fields["valuebase64"] = fields.pop("value", "")
+        fields["key_base64"] = fields.pop("key", None)
+        fields["value_base64"] = fields.pop("value", "")
     elif document.format == "consul" and "value" in fields:  # the HTTP API has null for empty
-        fields["valuebase64"] = "" if (text := fields.pop("value")) is None else text
-        fields["consulflags"] = fields.pop("flags", None)
+        fields["value_base64"] = "" if (text := fields.pop("value")) is None else text
+        fields["consul_flags"] = fields.pop("flags", None)
     key, value = _bytes(fields, "key"), _bytes(fields, "value")
     if not fields:
         return Record(key, value, None, place)
     try:
-        ttl = _text(fields.pop("ttlseconds", None)).strip()
+        ttl = _text(fields.pop("ttl_seconds", None)).strip()
         seconds = ttl_seconds(ttl) if ttl else None
     except ValueError:
         raise ValueError("its ttl_seconds is no time to live, such as 90 or 1.5h") from None
-    flags = _text(fields.pop("consulflags", None)).lstrip("0")
+    flags = _text(fields.pop("consul_flags", None)).lstrip("0")
     if flags and not (re.fullmatch("[0-9]{1,20}", flags) and int(flags) < 1 << 64):
         cause = "Consul's flags are not an unsigned integer of 64 bits"
         document.doubt("lost-flags", place, cause, "leaves them out")
         flags = ""
-    is_tagged = _text(fields.pop("consultagged", None)).lower() == "true"
+    is_tagged = _text(fields.pop("consul_tagged", None)).lower() == "true"
     for name, other in fields.items():
         if name not in _OF_ONE_STORE and other not in (None, False, "", "0", b"0"):
             _leave_out(document, place, name, other, has_ttl=seconds is not None)
@@ -164,7 +164,7 @@ def _why_keyless(place: str, fields: _Fields, format_: str | None) -> str:
 
 def _bytes(fields: _Fields, name: str) -> bytes:
     """The opposite of `kvtwist.cli.show.json_of`."""
-    value, encoded = fields.pop(name, None), fields.pop(f"{name}base64", None)
+    value, encoded = fields.pop(name, None), fields.pop(f"{name}_base64", None)
     if (value is None) == (encoded is None):
         cause = f"its {name} is missing or null"
         raise ValueError(cause if value is None else f"it has both {name} and {name}_base64")

@@ -88,7 +88,7 @@ def table_rows(document: Document, head: list[str], layout: Layout) -> Iterator[
     names, first_name = roles(tuple(header)), {"key", "value", plain_name(header[0])}
     check_unique(layout.start, names)
     needed = 1 + max(
-        at for at, name in enumerate(names) if name.removesuffix("base64") in ("key", "value")
+        at for at, name in enumerate(names) if name.removesuffix("_base64") in ("key", "value")
     )
     count, line, fields = 0, 0, {}
     for number, cells, written in _cells(document, head, layout):
@@ -103,7 +103,7 @@ def table_rows(document: Document, head: list[str], layout: Layout) -> Iterator[
             cause = f"the row has fewer cells than the header's {len(names)}"
             document.doubt("damage", number, cause, "takes the others as empty")
         fields = {name: cell for name, cell in zip(names, cells, strict=False) if cell}
-        if "valuebase64" not in fields:
+        if "value_base64" not in fields:
             fields.setdefault("value", "")
         _check_cells(document, number, fields, written, layout)
         count, line = count + 1, number
@@ -118,7 +118,7 @@ def _check_cells(
 ) -> None:
     if (key := fields.get("key", "")) != key.strip():
         document.doubt("spaces", line, "the key begins or ends with a space", "stores it so")
-    if re.fullmatch(r"\s*\+?[1-9]\d{0,2}\.\d{3}\s*", fields.get("ttlseconds", "")):
+    if re.fullmatch(r"\s*\+?[1-9]\d{0,2}\.\d{3}\s*", fields.get("ttl_seconds", "")):
         cause = "ttl_seconds such as 3.600 is ambiguous: write 3600 or 3.600s"
         document.doubt("decimals", line, cause, "reads a decimal point")
     if "\\" not in written and '"' not in written:
@@ -136,7 +136,7 @@ def _check_cells(
 
 
 def _is_header(cells: tuple[str, ...]) -> bool:
-    return {"key", "value"} <= {name.removesuffix("base64") for name in roles(cells)}
+    return {"key", "value"} <= {name.removesuffix("_base64") for name in roles(cells)}
 
 
 def _split(line: str, delimiter: str) -> tuple[str, ...]:
