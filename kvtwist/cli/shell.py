@@ -236,6 +236,7 @@ class _SharedInvocation(Invocation):
         self, shell: Invocation, client: Client, wait: Wait, note_write: Callable[[], None]
     ) -> None:
         super().__init__(shell.peers, shell.timeout_seconds, shell.printer)
+        self.printer.has_many_values = True
         self._note_write = note_write
         self._client = client
         self._wait = wait

@@ -17,10 +17,14 @@ _STDOUT: Final = 1
 
 
 class Printer:
-    """Prints to standard output and standard error."""
+    """Prints to standard output and standard error.
+
+    :ivar has_many_values: whether a line end follows any value. Otherwise it follows only text.
+    """
 
     def __init__(self, as_json: bool) -> None:
         self.as_json = as_json
+        self.has_many_values = False
 
     @property
     def columns_max(self) -> int | None:
@@ -32,17 +36,14 @@ class Printer:
         node."""
         _print(text.replace("\n", r"\n"), sys.stdout)
 
-    def value(self, value: bytes, ends_line: bool = False) -> None:
-        """Print a value. A terminal gets escapes, and anything else the exact bytes.
-
-        :param ends_line: whether a line end follows any value. Otherwise it follows only text.
-        """
+    def value(self, value: bytes) -> None:
+        """Print a value. A terminal gets escapes, and anything else the exact bytes."""
         if sys.stdout.isatty():
             _print(text_of(value), sys.stdout)
             return
         sys.stdout.flush()
         sys.stdout.buffer.write(value)
-        self.raw(os.linesep.encode() if ends_line or _is_text(value) else b"")
+        self.raw(os.linesep.encode() if self.has_many_values or _is_text(value) else b"")
 
     def object(self, fields: dict[str, Any]) -> None:
         """Print one JSON object on one line."""

@@ -22,8 +22,11 @@ _QUOTED: Final = {
     '"': re.compile(r'(?:[^"\\]++|\\.?)*+', re.DOTALL),
 }
 _ESCAPE: Final = re.compile(r'\\(?:(["\\])|\r?\n)')
-_BARE_JSON: Final = re.compile(r"""(?:\{|\[[^\s"'\\]*+)["']|"(?:\{\s*+|\[[^"\\]*+)"(?=[^\s'\\])""")
-"""The start of a word such as ``{"a":1}``, ``['a']`` or ``"{"a":1}"``."""
+_BARE_JSON: Final = re.compile(
+    r"""(?:(?:[^\s"'\\{]*+\{[^\s"'\\}]*+\}?+)++(?<!\})(?<=[{:,\[])|\[[^\s"'\\]*+)["']"""
+    r"""|"(?:\{\s*+|\[[^"\\]*+)"(?=[^\s'\\])"""
+)
+"""The start of a word such as ``{"a":1}``, ``x={a:"b"}``, ``['a']`` or ``"{"a":1}"``."""
 
 
 def split_command(line: str, next_line: Callable[[], str] = str) -> list[str]:

@@ -125,7 +125,7 @@ class ServerTls:
         except OSError, ValueError:
             raise ConfigurationError(
                 f"--tls-cert={self._path} must have a certificate and its unencrypted private "
-                "key, both as PEM"
+                "key, both as PEM in UTF-8"
             ) from None
         pem = plain_pem(data)
         return context, pem, read_chain(pem)
@@ -140,7 +140,7 @@ class ServerTls:
                 context.load_verify_locations(cadata=trusted.decode())
             except ssl.SSLError, ValueError:
                 raise ConfigurationError(
-                    f"--tls-client-ca={self._client_ca} must have a certificate as PEM"
+                    f"--tls-client-ca={self._client_ca} must have a certificate as PEM in UTF-8"
                 ) from None
         self._context: ssl.SSLContext = context
 

@@ -24,7 +24,7 @@ from kvtwist.api.operations import (
 )
 from kvtwist.api.records import Record
 from kvtwist.core.backoff import backoff
-from kvtwist.core.text import quoted
+from kvtwist.core.text import excerpt, quoted
 from kvtwist.errors import (
     LockTaken,
     OutcomeUnknown,
@@ -179,11 +179,11 @@ class Lock(Acquisition[HeldLock]):
         if self._kv.prefix + self._key in self._kv.protected:
             return LockTaken(
                 f"this client has {self._what} already, which is not reentrant: "
-                f"{quoted(holder.value)}"
+                f"{excerpt(holder.value, 100)}"
             )
         if holder.ttl_seconds is None:
+            # It is no lock, so its value may be a secret.
             return LockTaken(
-                f"{self._what} has no TTL, so it is taken until somebody deletes its key: "
-                f"{quoted(holder.value)}"
+                f"{self._what} has no TTL, so it is taken until somebody deletes its key"
             )
-        return LockTaken(f"another client has {self._what}: {quoted(holder.value)}")
+        return LockTaken(f"another client has {self._what}: {excerpt(holder.value, 100)}")

@@ -141,6 +141,4 @@ class Registering(Acquisition[Registration]):
         try:
             await wait_for_change(kv, key, record.version, end_seconds)
         except TimeoutError:
-            raise LockTaken(
-                f"{quoted(key)} is registered already: {quoted(record.value)}"
-            ) from None
+            raise LockTaken(f"{quoted(key)} is registered already") from None

@@ -76,6 +76,10 @@ class FileTests(ShellCase):
         self.assertEqual(json.loads(second)["value"], "Alice  Smith")
         self.assertEqual(usage, "Usage: kvcli get [OPTIONS] KEY")
 
+    def test_each_value_ends_its_line(self):
+        self.carry_out("put a '\x01'", "put b text")
+        self.assertEqual(self.carry_out("get a", "get b")[1].out, "\x01\ntext\n")
+
     def test_not_found(self) -> None:
         """A key that is not found does not end it, but counts for the exit code."""
         code, console = self.carry_out("get a", "put a 1", "get a")

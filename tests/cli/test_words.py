@@ -59,6 +59,7 @@ class WordsTests(SynchronousTestCase):
 
     def test_quotes_of_json_are_not_lost(self):
         bare = ('{"a":"b"}', '["a"]', '[1,"a"]', '{"a": 1}', r'{"a":"b\"c"}', "{'a':1}", "['a']")
+        bare += ('{a:"b"}', 'x={"a":1}', '{t}:{"a":1}')
         in_double_quotes = ('"{"a":1}"', '"{ "a": 1 }"', '"[1, "a"]"')
         self.assert_refused((*bare, *in_double_quotes), "word 3 would lose its quotes")
         self.assert_like_shlex(("[1,2]", '"[a b]"', '"{"', '{t}:"a b"', '[a] "b"'))

@@ -133,6 +133,15 @@ class TakeTests(LockCase):
             )
             self.assertEqual(str(error), f"another client has the lock {shown}: 'web-1'")
 
+    def test_errors_show_no_value_of_another_kind_of_key(self):
+        self.result(self.client.put("plain", "SECRET"))
+        self.result(self.client.put("expiring", "SECRET", ttl_seconds=100))
+        for taking in (
+            self.other.lock("plain", wait_seconds=0).take(),
+            self.other.register("expiring", "", wait_seconds=0).take(),
+        ):
+            self.assertNotIn("SECRET", str(self.assertRaises(LockTaken, self.result, taking)))
+
     def test_holder_dies(self) -> None:
         """The lock is free when its lease ends, and a second later at most."""
         self.take(ttl_seconds=10)

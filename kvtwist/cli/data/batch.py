@@ -293,7 +293,8 @@ def _print(printer: Printer, key: bytes, result: BatchResult) -> None:
     from kvtwist.client import Counted, Record
 
     if isinstance(result, Record):
-        printer.value(result.value, ends_line=True)
+        printer.has_many_values = True
+        printer.value(result.value)
     elif isinstance(result, Counted):
         printer.line(str(result.number))
     elif result is None or result is False:

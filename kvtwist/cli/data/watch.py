@@ -84,9 +84,8 @@ async def watch(
                 raise Unavailable(
                     f"the watch has not reached the cluster in {seconds:g} s"
                 ) from None
-            if follower.has_seen_outage:
-                async with aclosing(client.watch(watched)) as probe:
-                    await probe
+            async with aclosing(client.watch(watched)) as probe:
+                await probe
         finally:
             if looking.running:
                 looking.stop()
@@ -101,7 +100,6 @@ class _Follower:
         self._changes = changes
         self._printer = printer
         self._key = key
-        self.has_seen_outage = False
 
     async def print_changes(self) -> None:
         from kvtwist.recipes.outages import (
@@ -121,7 +119,7 @@ class _Follower:
                     raise
                 if not has_warned:
                     self._printer.error(f"warning: waiting for the cluster: {error}")
-                has_warned = self.has_seen_outage = True
+                has_warned = True
                 await pause_up_to(self._kv, RETRY_SECONDS_MAX)
             else:
                 has_warned = False

@@ -11,6 +11,11 @@ its stamp reaches the state machine's ``next_expiry_ms``.
 
 from __future__ import annotations
 
+from typing import Final
+
+ADVANCE_MS: Final = 60_000
+"""Log time on disk is behind by so much at most."""
+
 
 class LogClock:
     """Makes the stamps of one leader in one term.

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from kvtwist.core.state.answers import Answer, Expired
 from kvtwist.core.state.commands import EXPIRED_PER_ENTRY, Advance, Command, Expire
+from kvtwist.core.state.logtime import ADVANCE_MS
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.errors import KvtwistError
 from kvtwist.node.partitions.callbacks import WriteCallback
@@ -21,8 +22,6 @@ from kvtwist.node.partitions.callbacks import WriteCallback
 EXPIRY_TICKS = 20
 """A replica checks so often whether something has expired. Each group does it at another tick."""
 
-ADVANCE_MS: Final = 60_000
-"""Log time on disk is behind by so much at most."""
 KEYS_PER_ENTRY: Final = 64
 """A replica loads the records of one entry together, and they may be large."""
 ROUND_BYTES_MAX: Final = 4 << 20

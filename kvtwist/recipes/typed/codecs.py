@@ -87,7 +87,9 @@ class Codec(Generic[T]):
         earlier = {}
         for key, (stored, old) in olds.items():
             with self._refusing(key):
-                earlier[key] = stored, self._text(old)
+                before = self._text(old)
+            # A program's own decoder may read an earlier format, which has no fields to keep.
+            earlier[key] = (stored if stored == before or _is_json(stored) else before), before
         if all(stored == before for stored, before in earlier.values()):
             return self.encode_all
         return partial(self._encode_merged, earlier, is_strict)
@@ -279,6 +281,14 @@ def _conversion(value_type: object) -> Conversion:
             "the place of the type"
         ) from error
     return PydanticConversion(value_type)
+
+
+def _is_json(text: bytes) -> bool:
+    try:
+        json.loads(text)
+    except ValueError:
+        return False
+    return True
 
 
 def _check_json(text: bytes) -> None:

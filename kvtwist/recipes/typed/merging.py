@@ -110,7 +110,7 @@ class Merge:
 
         It comes first. If it is stored in another spelling, that one then wins, and is not hidden.
         """
-        if self.is_strict and path and before != after and stored.keys() - before.keys():
+        if self.is_strict and path and _may_inherit(stored, before, after):
             raise ValueError(
                 f"{field_name(path)} has changed or was replaced, and has fields that the type "
                 "does not know: declare them, or pass keep_unknown=True to typed to keep them, or "
@@ -127,7 +127,10 @@ class Merge:
         """An unchanged element may move. A changed one must keep its index."""
         if len(stored) != len(before):  # the type has dropped or added elements
             if {*map(_text, stored)} - {*map(_text, before)}:
-                raise ValueError(f"{field_name(path)} has other elements than are stored")
+                raise ValueError(
+                    f"{field_name(path)} has other elements than are stored: to drop those, pass "
+                    "keep_unknown=False to typed"
+                )
             return [*after]
         stored, sources = _in_order(stored, before), _equal_pairs(after, before)
         gone = sorted({*range(len(before))} - {*sources.values()})
@@ -149,6 +152,18 @@ class Merge:
             self._merged(*earlier.get(at, (MISSING, MISSING)), each, (*path, at))
             for at, each in enumerate(after)
         ]
+
+
+def _may_inherit(stored: dict[str, Any], before: dict[str, Any], after: dict[str, Any]) -> bool:
+    """Whether *after* may be another object, and would get the unknown fields of *stored*.
+
+    Those of its parts count if one of its plain values has changed, and not if it is only a
+    container whose entries come and go.
+    """
+    if stored.keys() - before.keys():
+        return before != after
+    plain = (name for name in after.keys() & before if not isinstance(before[name], dict | list))
+    return any(before[name] != after[name] for name in plain) and _lacks_fields(before, stored)
 
 
 def _in_order(stored: list[Any], before: list[Any]) -> list[Any]:

@@ -43,6 +43,7 @@ from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.state.commands import encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
+from kvtwist.core.state.logtime import ADVANCE_MS
 from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import StateRecord
 from kvtwist.core.state.snapshot import Snapshot
@@ -467,8 +468,8 @@ class Salvage:
             disk = self._disks[survivor.disk]
             try:
                 state, in_doubt = self._settled(partition, disk)
-                if 0 < disk.written_ms < created_ms:  # its TTLs have stood still since
-                    stood_ms = created_ms - disk.written_ms
+                if disk.written_ms:  # a key may expire early, but must not come back
+                    stood_ms = ADVANCE_MS + created_ms - disk.written_ms
                     state = state._replace(log_time_ms=state.log_time_ms + stood_ms)
                 writer.write(partition, state.applied_index, self._chunks(partition, state))
             except _DAMAGE as error:

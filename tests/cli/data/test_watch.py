@@ -40,6 +40,12 @@ class WatchTests(CommandTestCase):
             yield
             self.cluster.run(seconds)
 
+    def test_an_outage_just_before_the_end_is_no_success(self):
+        watching = self.start(2)
+        with self.outage():
+            pass
+        self.failureResultOf(watching, Unavailable)
+
     def test_it_resumes_from_its_cursor(self):
         watching = self.start()
         self.result_of(self.writer.put("a", "before"))

@@ -1,6 +1,7 @@
 """An old version of a program updates values that a newer one has written."""
 
 import json
+import re
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import ClassVar
@@ -102,6 +103,19 @@ class DefaultTests(OrderCase):
             (lambda order: order.by_shop.update(x=Line("nut")), "by_shop.x"),
         ):
             self.assert_refused(modify, f"the field {name} has changed .* keep_unknown=True")
+
+    def test_nothing_is_inherited_one_level_down(self):
+        stored = '{"k":{"name":"a","address":{"city":"Oslo","is_verified":true}}}'
+        self.result(self.kv.put("k", stored))
+        other = {"k": Order("b", address=Address(city="Oslo"))}
+        replacing = self.kv.typed("", dict[str, Order]).update("k", lambda _: other)
+        self.assertRaisesRegex(ValueError, "the field k has changed", self.result, replacing)
+
+    def test_a_decoder_may_read_an_earlier_format(self):
+        self.result(self.kv.put("k", "a;b"))
+        view = self.kv.typed("", (json.dumps, lambda text: re.findall(r"\w", text.decode())))
+        self.result(view.update("k", lambda old: [*old, "c"]))
+        self.assertEqual(self.stored(), '["a", "b", "c"]')
 
     def test_a_nested_object_without_unknown_fields_may_change(self):
         self.result(self.kv.put("k", '{"name":"a","banned":true,"address":{"city":"Oslo"}}'))

@@ -85,7 +85,7 @@ def read_url(url: str) -> EtcdSettings:
     if "/" in listed:
         raise ConfigurationError(
             "--engine: etcd takes no path, only addresses, such as "
-            "etcd://10.0.0.1:2379,10.0.0.2:2379"
+            "etcds://10.0.0.1:2379,10.0.0.2:2379"
         )
     members = tuple(
         parse_address(each if ":" in each.rpartition("]")[2] else f"{each}:{PORT_DEFAULT}")
