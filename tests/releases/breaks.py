@@ -9,7 +9,7 @@ import re
 from kvtwist import __version__
 from tests.releases import changelog
 
-NAMES = ()
+NAMES = ("kvcli import --strict", "word --strict")
 """As `tests.releases.test_names` prints them, such as ``"kvcli du --depth"``."""
 EXAMPLES = ()
 """Pages and files whose examples fail, such as ``"docs/guides/locks.md"``."""
