@@ -98,8 +98,32 @@ class FlagTests(ClusterCommandTestCase):
 
         self.patch(Client, "scan", restricted)
         code, out, err = self.command("export", "a")
-        self.assertEqual((code, json.loads(out)["value"]), (0, "1"))
-        self.assertIn("no flags", err)
+        self.assertEqual((code, json.loads(out)["value"], err), (0, "1", ""))
+        self.assertEqual(self.command("export", "a", "--meta-prefix=kvhttp:")[:2], (4, ""))
+
+    def export_while_rewritten(self, *options):
+        proxy, get_many = Proxy(self.kv), Client.get_many
+        self.result(proxy.put("a?flags=1"))
+
+        async def overtaken(*arguments):
+            patch.restore()
+            await proxy.put("a?flags=2")
+            return await get_many(*arguments)
+
+        patch = self.patch(Client, "get_many", overtaken)
+        return self.command("export", "a", *options)
+
+    def test_a_key_that_is_rewritten_during_its_page(self):
+        said = self.export_while_rewritten()
+        self.assertEqual(said, self.command("export", "a"))
+
+    def test_a_snapshot_keeps_the_old_value_and_warns(self):
+        code, out, err = self.export_while_rewritten("--snapshot")
+        self.assertLess(json.loads(out)["version"], self.result(self.get("a")).version)
+        self.assertEqual((code, err.count("flags may be newer")), (0, 1))
+
+    async def get(self, key):
+        return await self.kv.get(key)
 
     def test_locks_and_void_flags_in_a_backup(self):
         proxy = Proxy(self.kv, prefix=b"{t}")

@@ -21,7 +21,9 @@ from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
 from kvtwist.cli.source import LINE_BYTES_MAX
-from kvtwist.errors import ConfigurationError
+from kvtwist.client import Client
+from kvtwist.errors import ConfigurationError, Forbidden, ManyFailed, VersionMismatch
+from kvtwist.node.limits import Limits
 from tests.cli.test_input import Endless, Trickle
 from tests.cli.test_main import CommandLineTestCase
 from tests.cluster import CLIENT_IP, MemoryCluster
@@ -36,10 +38,10 @@ ETCD = (
 )
 
 
-def read(text, format_=None, encoding="utf-8", stream=io.BytesIO, name=""):
+def read(text, format_=None, encoding="utf-8", stream=io.BytesIO, name="", allowed=()):
     """The records and the notes."""
     data = stream(text.encode(encoding, "surrogateescape"))
-    document = Document(data, encoding=encoding, format_=format_, name=name)
+    document = Document(data, encoding=encoding, format_=format_, name=name, allowed=allowed)
     return [each[:3] for each in read_records(document)], "\n".join(document.notes.values())
 
 
@@ -67,6 +69,7 @@ class FormatTests(RefusalTestCase):
             "".join(f"{json.dumps(each)}\r\n\r\n" for each in objects),
             "".join(f"{json.dumps(each, indent=2)}\n" for each in objects),
             "".join(f"{json.dumps(each)}\n" for each in objects).replace("\n{", "\n\ufeff{"),
+            f"{json.dumps(objects[0])}\n{json.dumps(objects[1], indent=2)}",
             json.dumps(objects),
             json.dumps(objects).replace('"key"', '"Name"'),
             json.dumps(objects, indent=2, ensure_ascii=False),
@@ -225,6 +228,7 @@ class FormatTests(RefusalTestCase):
             (b"A=1\n", "utf-16"),
             (b"A\0=\0001", "utf-16-le"),
             (b"A=\x81", "cp1252"),
+            ("A=ë".encode("utf-8-sig"), "cp1252"),
         ):
             records = read_records(Document(io.BytesIO(data), encoding=encoding))
             error = self.assertRaises(ConfigurationError, list, records)
@@ -256,7 +260,10 @@ class ShellTests(CommandLineTestCase):
         """The shell runs commands on an asyncio loop, and never starts Twisted's reactor."""
         written = {}
 
-        class Client:
+        class Recorder:
+            async def compare_and_set(self, *_):
+                raise VersionMismatch()
+
             async def put_many(self, values):
                 written.update(values)
                 return dict.fromkeys(values, 1)
@@ -264,7 +271,7 @@ class ShellTests(CommandLineTestCase):
         async def main():
             transfer = await asyncio.to_thread(transfer_of, GOOD)
             self.addCleanup(transfer.close)
-            writing = Deferred.fromCoroutine(transfer.write(Client(), Printer(False)))
+            writing = Deferred.fromCoroutine(transfer.write(Recorder(), Printer(False)))
             return await asyncio.wait_for(writing.asFuture(asyncio.get_running_loop()), 10)
 
         self.patch(sys, "stdout", io.StringIO())
@@ -276,6 +283,9 @@ class ClusterCommandTestCase(CommandLineTestCase):
 
     def setUp(self):
         self.cluster = MemoryCluster(1)
+        self.connect()
+
+    def connect(self):
         self.cluster.found()
         network = self.cluster.network
 
@@ -321,9 +331,23 @@ class ImportTests(ClusterCommandTestCase):
             self.assertEqual(code, 4, err)
             self.assertRegex(err, r"\Akvcli: line 2: key 'k{40}'\.\.\.: .{,260}\n\Z")
 
+    def test_the_limits_of_the_cluster_are_checked_before_the_first_write(self):
+        self.cluster = MemoryCluster(1, limits=Limits(key_bytes_max=5000, value_bytes_max=100))
+        self.connect()
+        for row in (f"{'k' * 5001},2", f"b,{'s3cret' * 17}", f"b,{'s3cret' * 100_000}"):
+            code, _, err = self.command("import", text=f"key,value\na,1\n{row}\ncc,33")
+            self.assertEqual((code, self.command("scan")[1]), (4, ""), err)
+            self.assertRegex(err, r"\Akvcli: line 3: key .*nothing was written\n\Z")
+            self.assertNotIn("s3cret", err)
+        said = self.command("import", text=f"key,value\n{'k' * 5000},1\nb,{'v' * 100}")
+        self.assertEqual(said, (0, "2 keys written\n", ""))
+
     def test_lines_after_a_refused_key(self):
-        text = f"key,value\na,1\n{'k' * 5000},2\nb,3\n"
-        code, out, err = self.command("import", "--json", text=text)
+        async def refuse_one(*_):
+            raise ManyFailed(results={b"a": 1, b"b": 1}, errors={b"k": Forbidden("no right")})
+
+        self.patch(Client, "put_many", refuse_one)
+        code, out, err = self.command("import", "--json", text="key,value\na,1\nk,2\nb,3\n")
         self.assertEqual((code, json.loads(out)["written"]), (4, 2))
         self.assertIn("2 keys written; any of the lines 2 to 4 may be written", err)
 

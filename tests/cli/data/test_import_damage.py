@@ -22,6 +22,20 @@ DOUBTS = (
     ("damage", "key,value\nb,1\nSUM,=SUM(B2:B2)\n", "line 3: the last row", "1"),
     ("damage", "a,s3cret\nkey,value\nb,2\n", "line 1: .*above the header", "2"),
     ("damage", "key,value\nb,2\nvalue,key\ns3cret,c\n", "line 3: .*another header", "2"),
+    ("damage", "a,s3cret\nc,\nkey,value\nb,2", "line 1: .*above the header", "2"),
+    ("damage", "Keys\napp name,s3cret\nkey,value\nb,2", "line 2: .*above the header", "2"),
+    ("damage", "a,s3cret\nc,2\n\nkey,value\nb,2", "line 1: .*above the header", "2"),
+    ("damage", "a, s3cret\nkey, value\nb, 2", "line 1: .*above the header", "2"),
+    ("damage", "key,value\nb,2\nKey,Value", "line 3: .*another header", "2"),
+    ("damage", "key,value\n# a s3cret, with comma\nb,2", "line 2: .*comment", "2"),
+    ("damage", "b=AAAA\nMIIs3crets3cret==", "line 2: .*base64", "AAAA"),
+    ("damage", "b=AAAA\nMIIs3crets3cret=\nC=1", "line 2: .*base64", "AAAA"),
+    ("damage", 'b="s3cret\nB=2\nC=5"', "line 1: .*quote", "s3cret\nB=2\nC=5"),
+    ("escapes", r"b='\\s3cret\share'", "line 1: .*without quotes", r"\s3cret\share"),
+    ("escapes", r'b="\\s3cret\share"', "line 1: .*without quotes", r"\s3cret\share"),
+    ("escapes", r'b="\bs3cret\b"', "line 1: .*without quotes", "\bs3cret\b"),
+    ("lost-ttls", '{"key":"b","value":"s3cret","exp":18}', "line 1: 'exp' would be", "s3cret"),
+    ("lost-ttls", "key,value,valid_to\nb,s3cret,May 1", "line 2: 'valid_to'", "s3cret"),
     ("damage", KEYS_ONLY, "line 1 .*--keys-only", ""),
     ("decimals", "key;value;ttl_seconds\nb;s3cret;3.600", "line 2: .*write 3600", "s3cret"),
     ("decimals", f"{HEADER}b,s3cret,3.600", "line 2: .*ambiguous", "s3cret"),
@@ -30,7 +44,7 @@ DOUBTS = (
     ("escapes", f"{TSV}b\t\\N\n", "line 2: .*escape", "\\N"),
     ("escapes", "key,value\nb,\\N\n", "line 2: .*escape", "\\N"),
     ("escapes", f'{TSV}b\t"s3cret"\r\n', "line 2: the quotes", "s3cret"),
-    ("escapes", 'b="C:\\new\\s3cret"', "line 1: a Windows path", "C:\new\\s3cret"),
+    ("escapes", 'b="C:\\new\\s3cret"', "line 1: .*without quotes", "C:\new\\s3cret"),
     ("lost-flags", '{"key":"b","value":"s3cret!","flags":"7"}', "line 1: .*flags", "s3cret!"),
     ("lost-flags", '{"key":"b","value":"s3cret","consul_flags":-1}', "line 1: .*64", "s3cret"),
     ("lost-ttls", '{"key":"b","value":"s3cret","ttl":6}', "line 1: 'ttl' would be", "s3cret"),
@@ -51,7 +65,9 @@ WHOLE = (
     'key,value\na,1\nb,"x\n""y"""',
     "key,value\ra,1\r",
     "key,value,note\na,1,",
-    "key,value\na,1\na,1\nKey,Value\nb,2",
+    "key,value\na,1\na,1\nb,2",
+    'key,value\n"#a",#fff',
+    'A="MIIB\nQUJD==\nQUI=\n-----END-----"\nB="MIIB\nQUI="\nC=localhost\nbaseUrl=\nD=',
     "key,value\na,1\ntotal,5\nb,2\n",
     "key,value\na,1\ntotal:eu,5\n",
     "key,value\na,1\nsum,enabled\n",
@@ -103,8 +119,13 @@ class DamageTests(test_import.ClusterCommandTestCase):
                 self.assertEqual((code, err), (0, ""), text)
 
     def test_titles(self):
-        for title in ("Keys\n", "Our keys,May\n", "Date:,1\n", "Keys, May\n", "v,1\n,\n", "[x]\n"):
+        preamble = "Our keys,\nExported:,2026-01-02\n# by a,b\n,\n"
+        for title in ("Keys\n", preamble, "Keys, May\n", "[x]\n", "[2026] report\n"):
             self.assertEqual(read(f"{title}key,value\na,1")[0], [(b"a", b"1", None)])
+
+    def test_a_repeated_header_is_skipped_with_a_note(self):
+        records, notes = read('"key",value\na,1\n\ufeff"key",value\nb,2')
+        self.assertEqual((len(records), notes), (2, "line 3: skipped the repeated header"))
 
     def test_no_keys(self):
         for text, options in product(("", "\n", HEADER, "[]", "# A=1"), ([], ["--dry-run"])):

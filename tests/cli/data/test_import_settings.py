@@ -69,6 +69,12 @@ class OtherFormatTests(RefusalTestCase):
         for text, name in product(("key,value\na,b", '{"a": "b"}'), ("a.env", "a.yaml")):
             self.assertEqual(values(text, name=name), {"a": "b"})
 
+    def test_the_name_says_env(self):
+        for line in ("A=1\t# c", "2FA_KEY=1", "Logging:Level=1", "A=,x", "A==x", "2A=x,key,value"):
+            self.assertEqual(values(line, name=".env"), values(line, "env"))
+        self.assert_refused("s3cret", "expected NAME=VALUE", name=".env")
+        self.assert_refused("2FA_KEY=s3cret", "--format=env")
+
     def test_backslashes_that_are_meant(self):
         for value in (r"'C:\new'", r"C:\new", r'"C:\\new"'):
             self.assertEqual(values(f"A={value}", "env"), {"A": r"C:\new"})
@@ -77,8 +83,8 @@ class OtherFormatTests(RefusalTestCase):
 
 class EnvTests(RefusalTestCase):
     def test_every_form(self):
-        text = "\n# a\nexport A=x,y # b\nB = 'Zoë #'\n\nC=\"1\n2\\n\"\nD= # none\nE='\\\\'\nF=a=#b"
-        right = {"A": "x,y", "B": "Zoë #", "C": "1\n2\n", "D": "", "E": "\\", "F": "a=#b"}
+        text = "\n# a\nexport A=x,y # b\nB = 'Zoë #'\n\nC=\"1\n2\\n\"\nD= # none\nE='\\d'\nF=a=#b"
+        right = {"A": "x,y", "B": "Zoë #", "C": "1\n2\n", "D": "", "E": "\\d", "F": "a=#b"}
         for end, format_, encoding, stream in product(
             ("\n", "\r\n", "\r"), (None, "env"), ("utf-8-sig", "utf-16"), (io.BytesIO, Trickle)
         ):
@@ -99,9 +105,10 @@ class EnvTests(RefusalTestCase):
             (r'"\'\"\\n"', "'\"\\n"),
         ):
             text = f"A={written}\nB='b'\nC=\"c\""
-            self.assertEqual(values(text, "env"), {"A": right, "B": "b", "C": "c"})
+            stored = values(text, "env", allowed=["escapes"])
+            self.assertEqual(stored, {"A": right, "B": "b", "C": "c"})
         self.assertEqual(values("A=a\t# b\nB=b\t", "env"), {"A": "a", "B": "b"})
-        self.assert_refused(r"A='C:\'", "quote is not closed")
+        self.assert_refused(r"A='C:\'", "quote is not closed.*without quotes")
 
     def test_another_package_has_the_name_dotenv(self):
         with mock.patch.dict(sys.modules, {"dotenv.parser": None}):
@@ -171,6 +178,15 @@ class FlatTests(RefusalTestCase):
             self.assertTrue(values(text, "flat"))
         self.assert_refused('[{"k": "a"}]', r"it has no key\Z")
         self.assertEqual(values('{"header": "Hello"}'), {"header": "Hello"})
+
+    def test_a_lone_object_with_name_and_value(self):
+        for more in ('"currency":"EUR","port":80', '"version":"1.2"'):
+            text = f'{{"name":"shop","value":"s3cret",{more}}}'
+            self.assert_refused(text, "--format=flat.*--format=json")
+            self.assertEqual(values(text, "flat")["name"], "shop")
+            for found in (values(text, "json"), values(f"[{text}]"), values(f"{text}\n{text}")):
+                self.assertEqual(found, {"shop": "s3cret"})
+        self.assertEqual(values('{"name":"a","value":3,"ttl_seconds":9}'), {"a": "3"})
 
     def test_null(self):
         self.assert_refused(

@@ -232,6 +232,7 @@ class MissingTests(ClusterCommandTestCase):
     def test_an_error_has_both_counts(self):
         self.command("put", "c", "new")
         text = GOOD + GOOD.replace("c", "d") + GOOD.replace("c", "k" * 5000)
+        self.patch(staging.Staging, "longest", lambda _: [])  # as if only one node had the limit
         code, out, _ = self.command("import", "--missing", "--json", text=text)
         self.assertEqual((code, json.loads(out)["error"]), (4, "TooLarge"))
         self.assertEqual((json.loads(out)["written"], json.loads(out)["skipped"]), (1, 1))

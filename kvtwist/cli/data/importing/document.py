@@ -99,6 +99,8 @@ class Document(Source):
                 "the input is a backup: use kvcli export --from=FILE PREFIX | kvcli import "
                 "--missing, or kvcli restore for a new cluster"
             )
+        if self.line == 1 and line.startswith(BOM.encode().decode("cp1252")):
+            raise bad_input(1, f"not {self._text.encoding}, but UTF-8: remove --encoding")
         if not line.isascii() and (found := _UNDECODED.search(line)):
             name = self._text.encoding.removesuffix("-sig").upper()
             raise bad_input(

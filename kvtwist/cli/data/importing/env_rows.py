@@ -25,7 +25,15 @@ _OTHER_MEANING: Final = re.compile(
     r"""|[^=]*\.[^=]*=(\s*["']|.*\s#)"""  # quotes and # are a part of their values
     r"""|[^=]* = +(\[|\{|\d+_\d)"""  # TOML
 )
-_WINDOWS_PATH: Final = re.compile(r'[^=]*=\s*"(?:(?:[^"]*[;=])?[A-Za-z]:|\.\.?|%\w+%|\\)\\')
+_QUOTED: Final = re.compile(r"""[^=]*=\s*(["'])((?:\\.|(?!\1).)*+)""", re.DOTALL)
+_WINDOWS_PATH: Final = re.compile(r"(?:(?:.*[;=])?[A-Za-z]:|\.\.?|%\w+%|\\)\\")
+_SWALLOWED: Final = re.compile(r"\n *(export +)?[^\W\d][\w.]*=(?!=?(\s|\\n|\Z))")
+"""An assignment inside quotes. The padding of base64 is none."""
+_BASE64_END: Final = re.compile(
+    r"(?a)[^\W_]*[+/][\w+/]*==?|[^\W_]{2,}==|(?=.*[a-z])(?=.+[A-Z])([^\W_]{4}){3,}[^\W_]{3}="
+)
+"""A line that is more likely the end of wrapped base64 than a name with an empty value."""
+_NO_QUOTES: Final = "write a path or a pattern without quotes"
 
 
 def is_named_env(name: str) -> bool:
@@ -40,6 +48,7 @@ def env_rows(document: Document, head: list[str]) -> Iterator[Row]:
     is_sure = document.is_format_given or is_named_env(document.name)
     is_other = document.name.lower().endswith(_OTHER_SUFFIXES)
     text = StringIO(document.whole(head, "a .env file"), newline=None)
+    previous = ""
     for key, value, (original, first), is_bad in parse_stream(text):
         if key in (None, BOM) and not is_bad:
             continue
@@ -48,17 +57,42 @@ def env_rows(document: Document, head: list[str]) -> Iterator[Row]:
         if key is None or value is None:
             hint = "" if is_sure else f" ({OTHER_FORMATS})"
             if re.match(r"[^=\n]+=\s*['\"]", written):
-                hint = " (a quote is not closed, or text follows it)"
+                remedy = f": {_NO_QUOTES}" * ("\\" in written)
+                hint = f" (a quote is not closed, or text follows it{remedy})"
             raise bad_input(line, f"expected NAME=VALUE{hint}")
         if not is_sure and (is_other or _OTHER_MEANING.match(written)):
             cause = f"this may be no .env file: {OTHER_FORMATS}"
             raise bad_input(line, f"{cause} (--format=env reads it as one)")
-        if re.search(r"[\a-\r]", value) and _WINDOWS_PATH.match(written):
-            cause = r"a Windows path in double quotes has \n, \t or the like: use single quotes"
-            document.doubt("escapes", line, cause, "stores control characters")
+        if quoted := _QUOTED.match(written):
+            _check_quoted(document, line, *quoted.groups())
+        elif _BASE64_END.fullmatch(written.rstrip()) or _continues(previous, original):
+            cause = "this looks like the end of wrapped base64: put the whole value in quotes"
+            document.doubt("damage", line, cause, "stores it as a key")
         if "${" in value:
             document.note(line, "${...} is stored as written: variables are not expanded")
+        previous = original[-41:]
         yield str(line), {"key": key.removeprefix(BOM), "value": value}
+
+
+def _continues(previous: str, line: str) -> bool:
+    """A short end of base64 looks like a name, so it counts only after a full line of base64."""
+    pattern = r"[A-Za-z\d+/]{40}\n(?=.*[a-z])([A-Za-z\d]{4})*[A-Za-z\d]{3}=\s*"
+    return bool(re.fullmatch(pattern, previous + line))
+
+
+def _check_quoted(document: Document, line: int, quote: str, text: str) -> None:
+    if _SWALLOWED.search(text):
+        cause = "the value contains a line NAME=VALUE, so a quote may be missing"
+        document.doubt("damage", line, cause, "stores one value")
+    escapes = {found[1] for found in re.finditer(r"\\([\w\\])", text)}
+    if quote == "'":
+        is_changed = "\\" in escapes
+    else:  # beside an unknown escape such as \d, the known ones are hardly meant
+        meant = {"\\"} if _WINDOWS_PATH.match(text) else {*"\\nrt"}
+        is_changed = bool(escapes & {*"\\abfnrtv"} and escapes - meant)
+    if is_changed:
+        cause = f"in quotes, a backslash starts an escape: {_NO_QUOTES}"
+        document.doubt("escapes", line, cause, "decodes the escapes")
 
 
 def _check_version() -> None:

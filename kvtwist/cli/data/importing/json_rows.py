@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kvtwist.cli.data.importing.document import (
     BOM,
+    STORED,
     Document,
     Row,
     check_unique,
@@ -46,7 +47,7 @@ def json_rows(document: Document, head: list[str]) -> Iterator[Row]:
     values = _values(document, head)
     first = [*islice(values, 2)]
     if not document.format:
-        document.format = _format_of(first[0][1], is_alone=len(first) == 1)
+        document.format = _format_of(*first[0], is_alone=len(first) == 1)
     cut_at = None
     for line, value in chain(first, values):
         if type(value) is tuple and document.format == "flat":
@@ -77,7 +78,7 @@ def _row(place: str, value: Any) -> Row:
     return place, fields
 
 
-def _format_of(value: Any, is_alone: bool) -> str:
+def _format_of(line: int, value: Any, is_alone: bool) -> str:
     """Only a lone object without objects in it is flat. Any other is more likely a record with a
     mistake, a document with records inside, or the error of ``kvcli --json``."""
     if _is_response(value):
@@ -88,11 +89,13 @@ def _format_of(value: Any, is_alone: bool) -> str:
         or [x[0] for x in value[:2]] == ["error", "message"]
     ):
         return "json"
-    for name, member in value:
-        has_object = tuple in map(type, member if type(member) is list else [member])
-        if has_object or plain_name(name).removesuffix("base64") in ("key", "value"):
-            return "json"
-    return "flat"
+    names = tuple(name for name, _ in value)
+    plain, found = {plain_name(name).removesuffix("base64") for name in names}, {*roles(names)}
+    if plain & {"key", "value"} == {"value"} and "key" in found and not found <= {*STORED}:
+        advice = "--format=flat makes a key of each member, and --format=json only of its name"
+        raise bad_input(line, f"the object may be settings or one record: {advice}")
+    has_object = any(tuple in map(type, x if type(x) is list else [x]) for _, x in value)
+    return "json" if has_object or plain & {"key", "value"} else "flat"
 
 
 def _is_response(value: Any) -> bool:
@@ -102,16 +105,19 @@ def _is_response(value: Any) -> bool:
 
 
 def _values(document: Document, head: list[str]) -> Iterator[tuple[int, Any]]:
-    """If the first line is whole JSON, each line is. Such input can have any size."""
-    start, first = next(filled(head), (1, ""))
-    try:
-        values = [*_parse(document, first, start)]
-    except ConfigurationError:
-        yield from _parse(document, document.whole(head, "JSON over several lines"), 1)
-        return
-    yield from values
-    for number, line in enumerate(chain(head[start:], document.lines()), start + 1):
-        yield from _parse(document, line, number)
+    """Lines of whole JSON can have any number. From a value over several lines on, the input is
+    read at once. A later line that breaks off elsewhere than a formatter would is damaged."""
+    start, rest = next(filled(head), (1, ""))[0], iter(head)
+    for number, line in enumerate(chain(rest, document.lines()), 1):
+        try:
+            values = [*_parse(document, line, number)]
+        except ConfigurationError:
+            if number > start and not line.rstrip().endswith(("{", "[", ",")):
+                raise
+            text = document.whole([line, *rest], "JSON over several lines")
+            yield from _parse(document, text, number)
+            return
+        yield from values
 
 
 def _parse(document: Document, text: str, line: int) -> Iterator[tuple[int, Any]]:

@@ -15,19 +15,18 @@ from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.source import bad_input
 from kvtwist.core.text import excerpt
 
-_JSON_START: Final = re.compile(
-    r'(?:\s*+(?://|/\*|#).*+)*+\s*+(\[(?![^\W\d][^"]*\])|\{\s*(["}/#]|$))'
-)
+_JSON_START: Final = re.compile(r'(?:\s*+(?://|/\*|#).*+)*+\s*+[\[{]\s*(["{}\[\]/#]|$)')
 """JSON has no comments, but its parser explains that best. ``[name]`` is a section or a title."""
 _OF_ONE_STORE: Final = frozenset(
     ("version", "createrevision", "modrevision", "createindex", "modifyindex", "lockindex")
 )
 _LIFETIME: Final = re.compile(
-    r"p?ttl.*|.*ttl|expir.*|(timetolive|lifetime|maxage|validuntil).*|lease|session"
+    r"p?ttl.*|.*ttl|exp|expir.*|(timetolive|lifetime|maxage|notafter).*|lease|session"
+    r"|valid(until.*|to|till|thru|through)"
 )
 _UNKNOWN_FORMAT: Final = (
-    "expected JSON, NAME=VALUE, or a header with the columns key and value (two columns without a "
-    f"header need --format=csv or tsv; etcdctl get needs -w json; {OTHER_FORMATS})"
+    "expected JSON objects, or a header with the columns key and value (two columns without one "
+    f"need --format=csv or tsv, NAME=VALUE --format=env, etcdctl get -w json; {OTHER_FORMATS})"
 )
 
 _Fields = dict[str, Any]
@@ -77,12 +76,13 @@ def _rows(document: Document) -> Iterator[Row]:
         return json_rows(document, head)
     statements = (each for each in filled(head) if not each[1].lstrip().startswith("#"))
     number, line = next(statements, (1, ""))
+    is_named = document.format is None and is_named_env(document.name)
     may_be_env = document.format is None and (not line or ASSIGNMENT.match(line))
-    if not (may_be_env and is_named_env(document.name)) and (layout := find_layout(document, head)):
+    if not (is_named and ("=" in line or not line)) and (layout := find_layout(document, head)):
         if may_be_env and line and layout.start < number:
             raise bad_input(layout.start, "a comment or a header: pass --format=env or csv")
         return table_rows(document, head, layout)
-    if may_be_env:
+    if may_be_env or is_named:
         return env_rows(document, head)
     raise bad_input(number, _UNKNOWN_FORMAT)
 

@@ -50,5 +50,11 @@ class Staging:
         if chunk:
             yield chunk
 
+    def longest(self) -> list[Record]:
+        """The records with the longest key and the longest value."""
+        row = "(SELECT rowid FROM records ORDER BY length({}) DESC LIMIT 1)"
+        query = f"SELECT * FROM records WHERE rowid IN ({row.format('key')}, {row.format('value')})"
+        return [*map(Record._make, self._database.execute(query))]
+
     def close(self) -> None:
         self._database.close()

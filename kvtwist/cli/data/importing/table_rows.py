@@ -41,6 +41,10 @@ class Layout(NamedTuple):
     start: int
     header: str = ""
 
+    @property
+    def is_padded(self) -> bool:
+        return f"{self.delimiter} " in self.header
+
 
 def find_layout(document: Document, head: list[str]) -> Layout | None:
     """Only ``--format`` makes a table of two columns without a header."""
@@ -53,8 +57,8 @@ def find_layout(document: Document, head: list[str]) -> Layout | None:
         for delimiter in delimiters if document.format or not ASSIGNMENT.match(line) else "":
             if _is_header(_split(line[:HEAD_LETTERS], delimiter)):
                 layout = Layout(delimiter, number, line)
-                if index:
-                    _skip_title(document, *lines[index - 1], layout)
+                for above in lines[:index]:
+                    _skip_title(document, *above, layout)
                 return layout
     if not (document.format and lines):
         return Layout(delimiters[0], len(head)) if document.format else None
@@ -69,13 +73,12 @@ def find_layout(document: Document, head: list[str]) -> Layout | None:
 
 
 def _skip_title(document: Document, number: int, line: str, layout: Layout) -> None:
-    """*line* is the last with text above the header. Sorting a file moves rows there."""
+    """Sorting a file moves rows above the header. A line with a key and a value is one, unless it
+    is a comment, a label with a colon, or prose, which has a space after its comma."""
     names, cells = roles(_split(layout.header, layout.delimiter)), _split(line, layout.delimiter)
-    fields = dict(zip(names, cells, strict=False))
-    is_pair = (
-        re.fullmatch(r"\S*[^\s:]", fields.get("key", "")) and fields.get("value", "")[:1].strip()
-    )
-    if is_pair and number + 1 == layout.start and len(cells) == len(names):
+    used = (name for name, cell in zip(names, cells, strict=False) if cell.strip())
+    is_prose = not layout.is_padded and all(cell.startswith(" ") for cell in cells[1:] if cell)
+    if _is_header(tuple(used)) and not (is_prose or re.fullmatch(r"#.*|.*:\s*", cells[0])):
         document.doubt("damage", number, "this looks like a row above the header", "skips it")
     document.note(number, "skipped the text above the header")
 
@@ -93,12 +96,15 @@ def table_rows(document: Document, head: list[str], layout: Layout) -> Iterator[
     count, line, fields = 0, 0, {}
     for number, cells, written in _cells(document, head, layout):
         if cells[0][:100].strip('\ufeff "').lower() in first_name and _is_header(tuple(cells)):
-            if [*map(plain_name, cells[: len(header)])] == [*map(plain_name, header)]:
-                continue  # of a file that was appended
+            if layout.header and [x.strip('\ufeff "') for x in cells[: len(header)]] == header:
+                document.note(number, "skipped the repeated header")  # of an appended file
+                continue
             document.doubt("damage", number, "this looks like another header", "stores it")
         if len(cells) < needed or any(map(str.strip, cells[len(names) :])):
             hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
             raise bad_input(number, f"expected {len(names)} cells and found {len(cells)}{hint}")
+        if written.startswith("#" if names[0] == "key" else "# "):
+            document.doubt("damage", number, "this may be a comment: remove it", "stores it")
         if len(cells) < len(names):
             cause = f"the row has fewer cells than the header's {len(names)}"
             document.doubt("damage", number, cause, "takes the others as empty")
@@ -160,8 +166,9 @@ def _cells(
             document.check_items(items, first)
             yield line
 
-    is_padded = f"{layout.delimiter} " in layout.header
-    rows = csv.reader(lines(), delimiter=layout.delimiter, skipinitialspace=is_padded, strict=True)
+    rows = csv.reader(
+        lines(), delimiter=layout.delimiter, skipinitialspace=layout.is_padded, strict=True
+    )
     try:
         for cells in rows:
             letters = items = 0
