@@ -437,7 +437,7 @@ class TroubleTests(BulkTestCase):
                 self.assertIsInstance(error.errors[too_large], TooLarge)
                 self.assertEqual({*error.results}, {*values} - {too_large})
                 self.assertLessEqual(len(self.boxes), 4)
-                self.assertIn(repr(too_large), str(error))
+                self.assertIn(repr(too_large[:60]), str(error))
 
     def test_an_error_for_each(self) -> None:
         """Each key has its own error, in the order of the call."""

@@ -167,8 +167,9 @@ class ManyTests(ReachCase):
         self.begin(parked=1)
         self.result(self.client.get("k"))
         options = [{}, {"cert": "missing.pem"}]
+        kv = self.client._kv
         successor = Successor(
-            self.client._kv.links, lambda: self.cluster.client(**options.pop())._kv
+            kv.links, kv.runner.leaders.maps, lambda: self.cluster.client(**options.pop())._kv
         )
         self.assertRaises(ConfigurationError, successor.find)
         self.assertIsNone(self.result(successor.find()))

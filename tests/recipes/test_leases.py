@@ -112,7 +112,7 @@ class RegistrationTests(RecipeCase):
     @simulated
     async def test_no_fight(self):
         async with self.kv.register("web/1", "first", ttl_seconds=1):
-            with self.assertRaisesRegex(LockTaken, "'first'"):
+            with self.assertRaisesRegex(LockTaken, "'web/1' is registered already"):
                 await self.other.register("web/1", "second", wait_seconds=3).take()
             with self.frozen(self.kv):
                 await self.other.register("web/1", "second").take()

@@ -223,7 +223,8 @@ def export_command(
             raise click.UsageError("--digest, --helper-keys and --expired need --from.")
         from kvtwist.cli.data.live_export import export
 
-        invocation.run(lambda *given: export(*given, prefix, snapshot, no_helper_keys, meta_prefix))
+        options = prefix, snapshot, no_helper_keys, meta_prefix
+        invocation.run(lambda client, printer: export(client, printer, *options))
     elif not file:
         raise click.UsageError("--from is empty: name a backup, or - for standard input.")
     else:

@@ -392,7 +392,8 @@ class OptionTests(SynchronousTestCase):
 
     def test_each_has_an_option(self) -> None:
         """Each limit that an error may name has an option."""
-        for number, each in enumerate(fields(Limits), start=100 << 20):
+        for at, each in enumerate(fields(Limits), start=100 << 20):
+            number = 65535 if each.name == "key_bytes_max" else at
             option = f"--{each.name.replace('_', '-')}={number}"
             expected = replace(Limits(), **{each.name: number})
             self.assertEqual(self.options(option).config.limits, expected)
