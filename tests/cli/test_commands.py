@@ -409,6 +409,8 @@ class BatchTests(CommandTestCase):
             ("put k 'v", "quotation"),
             ("put k --ttl=5", "an option stands in place of an argument"),
             ("put k --KEEP-TTL", "an option stands in place of an argument"),
+            ("put k --tll=5", "an option that does not exist"),
+            ("put k two words", "quote a word that has spaces"),
             ("incr --by=2", "an option stands in place of an argument"),
             ('put k {"a":1}', "put JSON in single quotes"),
             ("if k", "if KEY VERSION"),

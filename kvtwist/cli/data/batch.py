@@ -6,6 +6,7 @@ In: lines such as ``put {cart:7}:total 15``. Out: an operation of `kvtwist.clien
 from __future__ import annotations
 
 import os
+import re
 import sys
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,7 @@ _FORMS: dict[str, tuple[str, int, tuple[str, ...]]] = {
     "delete": ("KEY", 1, ()),
 }
 """For each operation: its usage, the number of arguments that it needs, and its options."""
+_OPTION = re.compile(r"--[A-Za-z][\w-]*(=|\Z)")
 _CHECK_COMMANDS, _CHECK_LETTERS = 64, 1 << 16
 """The limits are checked after so many commands, and after each that is so long. A check goes
 through all earlier commands, so one for each line would take seconds."""
@@ -206,7 +208,8 @@ def _operation(name: str, words: list[str]) -> KeyOperation:
             return Touch(os.fsencode(key), _ttl(ttl))
         case (("get" | "delete"), [key]):
             return (Get if name == "get" else Delete)(os.fsencode(key))
-    raise ValueError(f"no operation (write {name} {form})")
+    hint = ", and quote a word that has spaces" * (len(arguments) > count)
+    raise ValueError(f"no operation (write {name} {form}{hint})")
 
 
 def _take_options(words: list[str], options: tuple[str, ...]) -> tuple[list[str], dict[str, str]]:
@@ -222,6 +225,8 @@ def _take_options(words: list[str], options: tuple[str, ...]) -> tuple[list[str]
             given["--keep-ttl"] = ""
         elif name.lower() in options and name.lower() != "--keep-ttl":
             given[name.lower()] = value if equals else next(rest, "")
+        elif _OPTION.match(word):
+            raise ValueError("a word looks like an option that does not exist: write -- before it")
         else:
             arguments.append(word)
     return arguments, given

@@ -65,6 +65,8 @@ async def register(
     from kvtwist.cli.run import running_reactor
 
     _check_dashes(key, value, command)
+    if command[0] == "--" and command[1:]:  # the first dashes came before KEY or VALUE
+        command = command[1:]
     try:
         wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_USAGE
 from kvtwist.cli.files.backup_input import name_of, open_backup
+from kvtwist.cli.files.check import utc_time
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by, interrupt
 from kvtwist.core.cluster.policy import Policy
@@ -71,6 +72,9 @@ def run_restore(
     else:
         what = f"{counted(header.partitions, 'partition')} of cluster {header.cluster_id[:8]}"
         printer.line(f"{directory}: {what}, from backup {digest}")
+        if header.created_ms and not keeps_ttls:
+            made = utc_time(header.created_ms)
+            printer.line(f"TTLs have run since {made}, so keys that have expired by now stay gone")
         if policy and (kept := _described(policy)):
             printer.line(f"In force from the start: {kept}")
         replicas = "" if header.replicas == REPLICAS_DEFAULT else f" --replicas={header.replicas}"

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
-from kvtwist.api.operations import checked_bytes, checked_function
+from kvtwist.api.operations import Delete, checked_bytes, checked_function
 from kvtwist.api.records import Change, Item
 from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue
@@ -64,6 +64,8 @@ class Codec(Generic[T]):
 
     def encode(self, key: str, value: T) -> bytes:
         """Return the JSON of *value*, after checking what readers would get."""
+        if isinstance(value, Delete):
+            raise TypeError("a typed view deletes a key with delete, or with None in update_many")
         with self._refusing(key):
             stored = self._text(value)
             _check_json(stored)

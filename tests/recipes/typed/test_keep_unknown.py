@@ -4,7 +4,7 @@ import json
 import re
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
-from typing import ClassVar
+from typing import Any, ClassVar
 from uuid import UUID, uuid4
 
 from hypothesis import given
@@ -13,6 +13,7 @@ from pydantic import BaseModel, Field, OnErrorOmit
 from twisted.trial.unittest import SynchronousTestCase
 
 import tests.properties  # noqa: F401
+from kvtwist.client import Delete
 from kvtwist.recipes.typed import merging
 from kvtwist.recipes.typed.codecs import Codec
 from tests.cluster import MemoryCluster
@@ -110,6 +111,11 @@ class DefaultTests(OrderCase):
         other = {"k": Order("b", address=Address(city="Oslo"))}
         replacing = self.kv.typed("", dict[str, Order]).update("k", lambda _: other)
         self.assertRaisesRegex(ValueError, "the field k has changed", self.result, replacing)
+
+    def test_a_deletion_is_no_value(self):
+        deleting = self.kv.typed("", Any).update("k", lambda _: Delete("k"))
+        self.assertRaisesRegex(TypeError, "None in update_many", self.result, deleting)
+        self.assertEqual(self.stored(), STORED)
 
     def test_a_decoder_may_read_an_earlier_format(self):
         self.result(self.kv.put("k", "a;b"))
