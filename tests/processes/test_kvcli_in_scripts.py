@@ -35,6 +35,10 @@ class ScriptTests(SynchronousTestCase):
         program = self.processes.run(("bash", "-c", script), "watch")
         self.assertEqual((program.wait(), program.output), (141, ""))
 
+    def test_a_value_that_begins_with_a_dash(self):
+        command = (*self.kvcli, "register", "web", "--", "-x", "--", *self.kvcli, "get", "web")
+        self.processes.run(command, "server").wait_for("-x")
+
     def test_a_registration_ends_before_its_server(self):
         command = (*self.kvcli, "register", "web", ":80", "--ttl=1h", "--", "sh", "-c", SERVER)
         for number in (signal.SIGTERM, signal.SIGINT):
