@@ -38,6 +38,19 @@ class _BackendClient(Client):
         return super()._connected(redirect)
 
 
+def site_prefix() -> str:
+    """The setting ``KVTWIST_PREFIX``, which keeps a site apart from others on its cluster.
+
+    :raises ImproperlyConfigured: when it is not text, or would give all keys one hash tag.
+    """
+    prefix = getattr(settings, "KVTWIST_PREFIX", "")
+    if not isinstance(prefix, str) or {"{", "}"} & {*prefix}:
+        raise ImproperlyConfigured(
+            'the setting KVTWIST_PREFIX is text without braces, such as "staging:"'
+        )
+    return prefix
+
+
 def shared_client(**overrides: Any) -> Client:
     """The client for the setting ``KVTWIST``, with *overrides*.
 
