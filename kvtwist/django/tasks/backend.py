@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django.core import checks
@@ -35,10 +37,21 @@ class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
         self._options = checked_options(alias, params)
         super().__init__(alias, params)
 
+    def validate_task(self, task: Any) -> None:
+        """Django documents ``run_after`` as a datetime or a timedelta, but checks only the first."""
+        if isinstance(task.run_after, timedelta):
+            task = replace(task, run_after=None)
+        elif not isinstance(task.run_after, datetime | None):
+            kind = type(task.run_after).__name__
+            raise tasks.exceptions.InvalidTask(f"run_after is a datetime or timedelta, not {kind}")
+        super().validate_task(task)
+
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         self.validate_task(task)
-        # Without USE_TZ the time may be naive, and Django has made TIME_ZONE the local zone.
-        due_at = task.run_after and task.run_after.astimezone()
+        if isinstance(task.run_after, timedelta):
+            due_at = datetime.now(UTC) + task.run_after
+        else:  # without USE_TZ the time may be naive, and Django has made TIME_ZONE the local zone
+            due_at = task.run_after and task.run_after.astimezone()
         call = Call(task.module_path, normalize_json(args), normalize_json(kwargs), time.time())
         call.run_after = due_at and due_at.timestamp()
         return TaskQueue(self, task.queue_name, self._options).add(call, due_at)

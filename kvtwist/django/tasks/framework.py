@@ -51,11 +51,14 @@ elif _backport_version() >= BACKPORT_VERSION_MIN:
     from django_tasks.base import Task
     from django_tasks.utils import normalize_json
 
-    _errors = {
-        "InvalidTask": exceptions.InvalidTaskError,
-        "InvalidTaskBackend": exceptions.InvalidTaskBackendError,
-        "TaskResultDoesNotExist": exceptions.TaskResultDoesNotExist,
-        "TaskResultMismatch": exceptions.TaskResultMismatch,
+    _errors = {  # in 0.12, the first two names end in "Error"
+        name: getattr(exceptions, name, None) or getattr(exceptions, f"{name}Error")
+        for name in (
+            "InvalidTask",
+            "InvalidTaskBackend",
+            "TaskResultDoesNotExist",
+            "TaskResultMismatch",
+        )
     }
     _LOCAL_ERRORS = {
         f"django.tasks.exceptions.{name}": f"{kind.__module__}.{kind.__name__}"

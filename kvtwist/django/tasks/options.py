@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.api.operations import Duration, check_arguments, checked_seconds
+from kvtwist.django.clients import site_prefix
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
@@ -19,7 +20,7 @@ from kvtwist.recipes.queues.scheduling.times import checked_name, checked_schedu
 
 
 class Options(NamedTuple):
-    """The keys of ``OPTIONS``, with their defaults."""
+    """The keys of ``OPTIONS``, with their defaults. ``KVTWIST_PREFIX`` precedes that of `prefix`."""
 
     attempts_max: int | None = 1
     backoff: Duration | tuple[Duration, ...] | None = None
@@ -28,9 +29,9 @@ class Options(NamedTuple):
     prefix: str = "django:"
     schedules: Mapping[str, Any] = {}
     keep_event_loops: bool = False
-    unknown_task_seconds: float = 0
-    on_commit: bool = False
-    jitter: float = 0
+    unknown_task_seconds: float = 900
+    on_commit: bool = True
+    jitter: float = 0.5
 
 
 class ScheduledTask(NamedTuple):
@@ -49,7 +50,8 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
         if isinstance(names, str) or not all(isinstance(each, str) for each in names):
             raise TypeError(f"expected a list of names, not {names!r}")
     with _setting(alias, "OPTIONS"):
-        options = Options(**_checked_keys(params.get("OPTIONS", {}), Options._fields))
+        given = _checked_keys(params.get("OPTIONS", {}), Options._fields)
+        options = Options(prefix=site_prefix() + Options().prefix)._replace(**given)
         _check_type("prefix", options.prefix, str, "a string")
         _check_type("keep_event_loops", options.keep_event_loops, bool, "True or False")
         _check_type("on_commit", options.on_commit, bool, "True or False")

@@ -23,7 +23,6 @@ from django.conf import settings
 from kvtwist.api.operations import Delete, Put
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
-from kvtwist.django.tasks import commits
 from kvtwist.django.tasks.framework import (
     find_task,
     find_task_for,
@@ -33,12 +32,12 @@ from kvtwist.django.tasks.framework import (
 )
 from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
+from kvtwist.django.tasks.outbox import Outbox
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.enqueue import generated_id
 from kvtwist.recipes.queues.model.failures import error_text, traceback_text
 from kvtwist.recipes.queues.model.layout import stored
 from kvtwist.recipes.queues.scheduling.times import time_of_job
@@ -84,31 +83,28 @@ class TaskQueue:
             strict_attempts=options.strict_attempts,
             jitter=options.jitter,
         )
+        self.outbox = Outbox(self._kv, self.jobs, options.prefix + name)
 
     def add(self, call: Call, due_at: datetime | None) -> Any:
-        """Store a job, now or after the SQL commit, and return its ``TaskResult``.
+        """Store a job, or a row of the caller's SQL transaction, and return its ``TaskResult``.
 
-        Nothing can fail once the job is stored.
+        Nothing can fail once it is stored.
         """
-
-        def store_late(timeout_seconds: float) -> None:
-            jobs = self._kv.with_timeout(timeout_seconds).queue(self._options.prefix + self._name)
-            jobs.put(value, id=job_id, due_at=due_at)
-            self._send(tasks.signals.task_enqueued, result)
-
         result, value = self.task_result("", call, History(), "READY"), encoded(call)
-        if self._options.on_commit and (databases := commits.open_databases()):
-            job_id = generated_id(time.time_ns() // 1000).decode()
-            result = replace(result, id=result.id + job_id)
-            what = f"the task {call.task} with the id {result.id}"
-            commits.store_after_commits(databases, store_late, self._kv._timeout_seconds, what)
-        else:
-            result = replace(result, id=result.id + self.jobs.put(value, due_at=due_at))
-            self._send(tasks.signals.task_enqueued, result)
+        job_id = self.outbox.add(value, due_at) if self._options.on_commit else None
+        result = replace(result, id=result.id + (job_id or self.jobs.put(value, due_at=due_at)))
+        self._send(tasks.signals.task_enqueued, result)
         return result
 
     def read(self, job_id: str) -> Any:
-        """Return the ``TaskResult`` of a job, or ``None``."""
+        """Return the ``TaskResult`` of a job or of its row in the outbox, or ``None``."""
+        if (result := self._read(job_id)) is not None:
+            return result
+        if (value := self.outbox.find(job_id)) is not None:
+            return self.task_result(job_id, read_call(value), History(), "READY")
+        return self._read(job_id)  # the row may have moved meanwhile
+
+    def _read(self, job_id: str) -> Any:
         # In this order, so that the history is not older than the job's state, and a job that
         # succeeds meanwhile is found by its result.
         job = self.jobs.show(job_id)
@@ -221,13 +217,9 @@ class TaskQueue:
 
     def _call(self, task: Any, /, *args: Any, **kwargs: Any) -> object:
         """On threads, a program may rely on a client that reconnects once its loop is closed."""
-        token = commits.is_in_task.set(True)
-        try:
-            if self._options.keep_event_loops or command_line.CHILD:
-                return call_task(task, *args, **kwargs)
-            return task.call(*args, **kwargs)
-        finally:
-            commits.is_in_task.reset(token)
+        if self._options.keep_event_loops or command_line.CHILD:
+            return call_task(task, *args, **kwargs)
+        return task.call(*args, **kwargs)
 
     def _begin(self, job: Job) -> History:
         if (first := job._attempt.first_put) is not None and isinstance(first.value, bytes):

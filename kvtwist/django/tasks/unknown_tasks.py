@@ -46,12 +46,7 @@ class UnknownTasks:
         try:
             yield
         except tasks.exceptions.InvalidTask as error:
-            advice = (
-                f"The job is older than unknown_task_seconds ({self._limit_seconds:g})"
-                if self._limit_seconds
-                else "With unknown_task_seconds in the OPTIONS of TASKS, a worker leaves such a "
-                "job to the workers of a newer deploy"
-            )
+            advice = f"The job is older than unknown_task_seconds ({self._limit_seconds:g})"
             error.args = (f"{error}. {advice}",)
             raise
 
