@@ -38,7 +38,7 @@ class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
         super().__init__(alias, params)
 
     def validate_task(self, task: Any) -> None:
-        """Django documents ``run_after`` as a datetime or a timedelta, but checks only the first."""
+        """Django documents a timedelta for ``run_after``, but its own check fails on one."""
         if isinstance(task.run_after, timedelta):
             task = replace(task, run_after=None)
         elif not isinstance(task.run_after, datetime | None):

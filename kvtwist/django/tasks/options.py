@@ -20,7 +20,7 @@ from kvtwist.recipes.queues.scheduling.times import checked_name, checked_schedu
 
 
 class Options(NamedTuple):
-    """The keys of ``OPTIONS``, with their defaults. ``KVTWIST_PREFIX`` precedes that of `prefix`."""
+    """The keys of ``OPTIONS``, with their defaults. `site_prefix` precedes that of `prefix`."""
 
     attempts_max: int | None = 1
     backoff: Duration | tuple[Duration, ...] | None = None

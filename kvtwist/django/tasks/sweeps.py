@@ -9,13 +9,8 @@ from typing import Final
 
 from django.db import connections
 
-from kvtwist.django.tasks.outbox import (
-    NO_QUERIES,
-    MissingTable,
-    Outbox,
-    has_engine,
-    outbox_database,
-)
+from kvtwist.django.tasks.outbox import NO_QUERIES, MissingTable, has_engine, outbox_database
+from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.transactions import is_open
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.model.failures import error_text
@@ -28,12 +23,9 @@ NO_TABLE_SECONDS: Final = 60.0
 
 
 @contextmanager
-def sweeping(outboxes: Sequence[Outbox], is_once: bool, needs_table: bool) -> Generator[None]:
-    """Sweep on a thread during the block, or once before it. A failed sweep stops no job.
-
-    :param needs_table: whether to log that the table is missing.
-    """
-    sweeper = _Sweeper(outboxes, needs_table)
+def sweeping(queues: Sequence[TaskQueue], is_once: bool) -> Generator[None]:
+    """Sweep on a thread during the block, or once before it. A failed sweep stops no job."""
+    sweeper = _Sweeper(queues)
     if command_line.CHILD:
         pass  # the pool's parent sweeps
     elif not is_once:
@@ -51,10 +43,11 @@ def sweeping(outboxes: Sequence[Outbox], is_once: bool, needs_table: bool) -> Ge
 
 
 class _Sweeper:
-    def __init__(self, outboxes: Sequence[Outbox], needs_table: bool) -> None:
+    def __init__(self, queues: Sequence[TaskQueue]) -> None:
         self.stopped = threading.Event()
-        self._outboxes = outboxes
-        self._needs_table = needs_table
+        self._outboxes = [each.outbox for each in queues]
+        # Without on_commit, an earlier deploy or another backend may still have left rows.
+        self._needs_table = any(each._options.on_commit for each in queues)
         self._errors: set[type[Exception]] = set()  # of the last sweep, which are logged already
 
     def repeat(self) -> None:
