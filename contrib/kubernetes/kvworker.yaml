@@ -30,7 +30,7 @@ spec:
         - name: kvworker
           image: shop:1 # has kvtwist installed, and your modules in its working directory
           command: [kvcli, queue, work]
-          args: ["billing:HANDLERS", --pool=process, --concurrency=2, --job-timeout=5m, --grace=15s]
+          args: ["billing:HANDLERS", --concurrency=2, --job-timeout=5m, --grace=15s]
           env:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
@@ -13,11 +14,12 @@ from kvtwist.aio import work as aio_work
 from kvtwist.blocking.work import Threads
 from kvtwist.client import django_connections
 from kvtwist.core.text import quoted
+from kvtwist.errors import ConfigurationError
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working.handlers import Running, Start
-from kvtwist.recipes.queues.working.sharing import ReportShared, SharingWarning
+from kvtwist.recipes.queues.working.sharing import ReportShared
 from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.recipes.queues.working.worker import Worker, local_worker
 from kvtwist.workers.group import Group
@@ -35,8 +37,13 @@ def assemble(
 ) -> Group:
     """Call this on the clients' event loop. Without *threads*, local handlers run as tasks."""
     log = consumers[0].queue._twisted()._source.kv.links.log
-    warn, watchdog = SharingWarning(log), Watchdog()
-    task_variables = consumers[0].pool.task_variables(warn)
+
+    def refuse(names: Sequence[str]) -> None:
+        """Objects that a late import has made. Their first job is safe, and no other gets them."""
+        group.refuse(sharing_error(names))
+
+    watchdog, task_variables = Watchdog(), consumers[0].pool.task_variables(refuse)
+    variables.report = partial(_call_on, asyncio.get_running_loop(), refuse)
     # With the threads of schedules, handlers would have more database connections than slots.
     schedule_threads = None if threads is None else Threads()
 
@@ -63,7 +70,7 @@ def assemble(
         log.info(
             f"working on {what}:", f"concurrency {slots}, attempts {attempts}, cluster {peers}"
         )
-        worker = _worker(source, each, partial(start, each), watchdog, warn)
+        worker = _worker(source, each, partial(start, each), watchdog, refuse)
         workers.append((what, worker))
         listed[worker] = source, slots
     call = (
@@ -73,7 +80,20 @@ def assemble(
         what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
         log.info("running", what)
         repeats.append((what, Scheduler(queue._twisted()._source, series, call)))
-    return Group(workers, repeats, reporters_of(listed), log, end)
+    group = Group(workers, repeats, reporters_of(listed), log, end)
+    return group
+
+
+def sharing_error(names: Sequence[str]) -> ConfigurationError:
+    return ConfigurationError(
+        "jobs would share the mutable objects in these context variables: "
+        f"{', '.join(sorted({*names}))}. Set the variables only in a --job-scope, or pass "
+        "--empty-context to run jobs without them, or --keep-context to share them"
+    )
+
+
+def _call_on(loop: asyncio.AbstractEventLoop, report: ReportShared, names: Sequence[str]) -> None:
+    loop.call_soon_threadsafe(report, names)
 
 
 def _step(
@@ -89,11 +109,11 @@ def _step(
 
 
 def _worker(
-    source: Source, consumer: Consumer, start: Start, watchdog: Watchdog, warn: ReportShared
+    source: Source, consumer: Consumer, start: Start, watchdog: Watchdog, refuse: ReportShared
 ) -> Worker:
     options, pool = consumer.options, consumer.pool
     if pool.jobs_per_process:
-        children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process, warn)
+        children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process, refuse)
         return Worker(source, options, children)
     if pool.has_watchdog:  # after both times, the job has failed, and all claims are lost
         start = partial(watchdog.watch, start, max(options.timeout_seconds, options.ttl_seconds))

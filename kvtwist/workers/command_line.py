@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 from kvtwist.workers.pid_1 import become_init
 
@@ -82,12 +81,6 @@ ENVIRONMENT: Final = {**os.environ, **_FIRST_ENVIRONMENT}
 def has(*words: str) -> bool:
     """Whether Python was started with these arguments, so that their command owns the process."""
     return {*words} <= {*COMMAND}
-
-
-def restart(variables: Mapping[str, str]) -> NoReturn:
-    """Replace this process with a new run of its command line, which also gets *variables*."""
-    os.chdir(directory or ".")
-    os.execve(COMMAND[0], COMMAND, {**_FIRST_ENVIRONMENT, **variables})
 
 
 def leave_pid_1() -> None:

@@ -57,6 +57,14 @@ class Group:
         for _, worker in self._workers:
             worker.drain()
 
+    def refuse(self, error: Exception) -> None:
+        """Let the running jobs finish, and then fail with *error* as the cause."""
+        if self._error is None:
+            self._error = WorkerFailed(str(error))
+            self._error.__cause__ = error
+            self._log.error("the worker takes no more jobs:", str(error))
+            self.drain()
+
     async def _run(self) -> None:
         # All run before a failure can stop any.
         runs = [(what, member.run()) for what, member in (*self._workers, *self._schedules)]

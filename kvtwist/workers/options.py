@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -13,6 +14,7 @@ from kvtwist.core.text import excerpt
 from kvtwist.core.units import parse_duration
 from kvtwist.recipes.queues.model.policy import checked_delay, checked_jitter
 from kvtwist.recipes.queues.working.worker import CONCURRENCY_MAX
+from kvtwist.workers import logs
 from kvtwist.workers.plan import PoolOptions
 
 _T = TypeVar("_T")
@@ -30,15 +32,23 @@ def parse_timeouts(texts: Iterable[str], queues: Iterable[str]) -> dict[str, flo
 
 
 def parse_pool(
-    pool: str,
+    pool: str | None,
     jobs_per_process: str | None,
     owns_process: bool,
     *,
     no_watchdog: bool,
     keep_context: bool,
     empty_context: bool = False,
+    is_async: bool = False,
 ) -> PoolOptions:
-    """:param owns_process: whether the command line of this process has started the worker."""
+    """Call this after the application's import, which may patch threads or open log files.
+
+    :param pool: the default is ``process`` where only that can end a job that has timed out.
+    :param owns_process: whether the command line of this process has started the worker.
+    """
+    if pool is None:
+        can_start_children = os.name == "posix" and owns_process
+        pool = "process" if can_start_children and not is_async and not _has_gevent() else "thread"
     if pool != "process":
         if jobs_per_process is not None:
             raise ValueError("--jobs-per-process needs --pool process")
@@ -50,9 +60,15 @@ def parse_pool(
             "--pool process repeats the worker's command line for each child, so it does not work "
             "under call_command or from within a program"
         )
+    logs.check_files()
     usage = "--jobs-per-process is N"
     jobs = inf if jobs_per_process is None else _count(jobs_per_process, 10**9, usage)
     return PoolOptions(jobs, keeps_context=keep_context, has_empty_context=empty_context)
+
+
+def _has_gevent() -> bool:
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_anything_patched", None)
+    return bool(is_patched and is_patched())
 
 
 def _timeout_seconds(text: str) -> float:

@@ -46,7 +46,9 @@ class PoolOptions(NamedTuple):
     keeps_context: bool = False
     has_empty_context: bool = False
 
-    def thread_variables(self, is_serial: bool, report: ReportShared) -> ThreadVariables:
+    def thread_variables(
+        self, is_serial: bool, report: ReportShared | None = None
+    ) -> ThreadVariables:
         """Capture the caller's context variables for plain handlers."""
         return ThreadVariables(
             is_serial=is_serial,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import io
-import logging
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Final
 
@@ -17,19 +17,18 @@ from kvtwist.blocking import work as blocking_work
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.working.sharing import SharingWarning
+from kvtwist.recipes.queues.working.sharing import copy_values
 from kvtwist.workers import command_line
-from kvtwist.workers.assembly import assemble
+from kvtwist.workers.assembly import assemble, sharing_error
 from kvtwist.workers.exit_limit import ExitLimit
 from kvtwist.workers.group import Group
-from kvtwist.workers.plan import Consumer, QueueSchedule
+from kvtwist.workers.plan import Consumer, PoolOptions, QueueSchedule
 from kvtwist.workers.pool.child import Child
 from kvtwist.workers.signals import serving
 from kvtwist.workers.signals import starting as starting
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
-LOG_LEVELS: Final = ("debug", "info", "warning", "error", "critical")
 
 
 def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()) -> None:
@@ -37,7 +36,8 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
 
     With ``until_empty`` no schedule runs, because its jobs would race the exit.
 
-    :raises ConfigurationError: if blocking and asyncio queues are mixed, or a client cannot start.
+    :raises ConfigurationError: if blocking and asyncio queues are mixed, if jobs would share
+        mutable objects, or if a client cannot start.
     :raises WorkerFailed: after a queue or schedule has failed, and the other jobs had their grace.
     """
     if command_line.CHILD:
@@ -48,7 +48,10 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
     queues = [each.queue for each in consumers] + [each.queue for each in schedules]
     is_brief = all(each.options.until_empty for each in consumers)
     slots = sum(each.options.concurrency for each in consumers)
-    variables = consumers[0].pool.thread_variables(slots == 1, SharingWarning())
+    pool = consumers[0].pool
+    if slots == 1 or pool.jobs_per_process or isinstance(queues[0], aio.Queue):
+        _check_context(pool)  # jobs on several threads get none of these objects
+    variables = pool.thread_variables(slots == 1)
     grace_seconds = max(each.options.grace_seconds for each in consumers)
     make = partial(assemble, consumers, () if is_brief else schedules, variables)
     if all(isinstance(each, blocking.Queue) for each in queues):
@@ -67,21 +70,6 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
         )
 
 
-def configure_logging(level: str | None = None) -> None:
-    """Show the worker's log on standard error, unless the application has chosen otherwise.
-
-    :param level: for the root logger; one of `LOG_LEVELS`, in any case. The logger ``kvtwist``
-        keeps INFO, or the level that the application has given it.
-    """
-    logger = logging.getLogger("kvtwist")
-    if not logger.hasHandlers():
-        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    if level:
-        logging.getLogger().setLevel(level.upper())
-    if not logger.level and (level or not logger.isEnabledFor(logging.INFO)):
-        logger.setLevel(logging.INFO)
-
-
 def warn_of_commas(names: Iterable[str]) -> None:
     """Warn of arguments that look like Celery's list of queues, but are valid names."""
     for name in names:
@@ -96,6 +84,14 @@ def limit_exit(code: int) -> None:
         with suppress(OSError, ValueError):
             stream.flush()
     ExitLimit(code, EXIT_SECONDS).start()
+
+
+def _check_context(pool: PoolOptions) -> None:
+    shared: list[str] = []
+    if not pool.keeps_context and not pool.has_empty_context:
+        copy_context().run(copy_values, shared.extend)
+    if shared:
+        raise sharing_error(shared)
 
 
 def _check_gevent() -> None:

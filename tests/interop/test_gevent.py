@@ -75,7 +75,7 @@ class PatchAllTests(SynchronousTestCase):
 
     def work(self, handler, pool, status=0):
         Path(self.directory, "app.py").write_text(self.patching + HANDLERS)
-        line = f"queue work app:{handler} q --until-empty --pool {pool}"
+        line = f"queue work app:{handler} q --until-empty" + (f" --pool {pool}" if pool else "")
         return self.python(f"{sysconfig.get_path('scripts')}/kvcli", *line.split(), status=status)
 
     def check_worker(self, handler, pool):
@@ -87,6 +87,10 @@ class PatchAllTests(SynchronousTestCase):
 
     def test_thread_pool(self):
         self.check_worker("plain", "thread")
+
+    def test_the_default_is_threads(self):
+        self.patching += "\nprint('imported')"
+        self.assertEqual(self.work("plain", None), "imported\n")
 
     def test_process_pool(self):
         self.check_worker("plain", "process")

@@ -94,17 +94,17 @@ class ContextTests(WorkerCase):
         self.write(MONEY)
 
     def test_each_job_begins_with_what_the_import_has_set(self):
-        for line in ("plain", "task", "plain --pool=process", "task --pool=process"):
+        for line in ("plain", "task", "plain --pool=thread", "task --pool=process"):
             self.assertEqual(self.drain(f"app:{line}"), ["2.67 import"] * 2, line)
             self.assertNotIn("WARNING", self.output)
 
     def test_jobs_on_several_threads_get_only_the_decimal_context(self):
         for options in ("--concurrency=2", "other"):
-            self.assertEqual(self.drain(f"app:plain {options}"), ["2.67 none"] * 2)
+            self.assertEqual(self.drain(f"app:plain --pool=thread {options}"), ["2.67 none"] * 2)
             self.assertEqual(self.output.count("context variables: tenant."), 1)
 
     def test_a_job_shares_nothing_with_a_thread_that_runs_on(self):
-        seen = self.drain("app:plain --job-timeout=1", ("99", ""))
+        seen = self.drain("app:plain --pool=thread --job-timeout=1", ("99", ""))
         self.assertEqual(seen, ["2.67 import", "2.67 none"])
 
     def test_keep_context(self):
@@ -207,8 +207,39 @@ class StartTests(WorkerCase):
             "import faulthandler\n"
             "def plain(job): faulthandler.dump_traceback_later(1.5); time.sleep(2.5)"
         )
-        self.drain("app:plain --job-timeout=1m --no-watchdog", [""])
+        self.drain("app:plain --pool=thread --job-timeout=1m --no-watchdog", [""])
         self.assertIn("Timeout (0:00:01.5", self.output)
+
+
+class DefaultPoolTests(WorkerCase):
+    def test_a_job_that_has_timed_out_is_gone_before_its_retry(self):
+        self.write(
+            "import fcntl\n"
+            "def plain(job):\n"
+            "    fcntl.flock(os.open('lock', os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)\n"
+            "    print('<alone>')\n"
+            "    threading.Event().wait(None if job.attempt == 1 else 0)\n"
+        )
+        seen = self.drain("app:plain --job-timeout=2 --attempts=2 --backoff=0", [""])
+        self.assertEqual(seen, ["alone"] * 2)
+
+    def test_async_handlers_stay_in_the_worker(self):
+        self.write("async def task(job): print(f'<{os.getpid()}>')")
+        self.jobs.put("")
+        worker = self.work("app:task q --until-empty")
+        self.assertEqual(self.printed(worker), [str(worker.pid)])
+
+    def test_an_import_that_cannot_run_twice_is_told_of_threads(self):
+        for source, code in (
+            ("import fcntl; fcntl.flock(os.open('lock', os.O_CREAT), 6)", 1),
+            ("import logging.handlers as h; kept = h.TimedRotatingFileHandler('log')", 2),
+        ):
+            self.write(f"{source}\nplain = lambda job: print('<ran>')")
+            self.jobs.put("")
+            worker = self.work("app:plain q --until-empty")
+            self.assertEqual(worker.wait(), code, worker.output)
+            self.assertIn("pass --pool thread", worker.output)
+            self.assertEqual(self.drain("app:plain --pool=thread", ()), ["ran"])
 
 
 class ExitTests(WorkerCase):
@@ -217,12 +248,12 @@ class ExitTests(WorkerCase):
 
     def test_after_a_signal_threads_delay_the_hooks_only_for_the_grace_time(self):
         self.write_with_limit(20, BUFFERING + "    os.kill(os.getpid(), 15)")
-        self.assertEqual(self.drain("app:plain --grace=1", [""]), ["flushed"])
+        self.assertEqual(self.drain("app:plain --pool=thread --grace=1", [""]), ["flushed"])
         self.assertIn("'buffer' of a handler at the end of the grace time", self.output)
 
     def test_without_the_private_hook_of_threading(self):
         self.write_with_limit(1, BUFFERING + "    del threading._register_atexit")
-        self.assertEqual(self.drain("app:plain", [""]), ["flushed"])
+        self.assertEqual(self.drain("app:plain --pool=thread", [""]), ["flushed"])
         self.assertIn("cuts off the thread 'buffer'", self.output)
 
 
@@ -230,7 +261,7 @@ class LogTests(WorkerCase):
     def test_a_timeout_shows_the_line_of_the_application(self):
         self.write(HANGING)
         pooled = [f"{each} --pool=process" for each in ("plain", "task", "in_c")]
-        for line in (*pooled, "plain", "task"):
+        for line in (*pooled, "plain --pool=thread", "task"):
             self.drain(f"app:{line} --job-timeout=1", [""])
             for text in (self.output, self.jobs.show(self.ids[0]).traceback):
                 self.assertRegex(text, r'last\):\n.*app.py", line \d+, in \w+\n.*# here', line)
@@ -238,7 +269,7 @@ class LogTests(WorkerCase):
     def test_a_dead_letter_by_a_crash_is_an_error(self):
         self.write("def plain(job): os._exit(9)")
         self.jobs.put("")
-        self.assertEqual(self.work("app:plain q --claim-ttl=2").wait(), 9)
+        self.assertEqual(self.work("app:plain q --pool=thread --claim-ttl=2").wait(), 9)
         worker = self.work("app:plain q")
         worker.wait_for("becomes a dead letter")
         self.assertRegex(worker.output, "ERROR .* becomes a dead letter")
@@ -250,6 +281,20 @@ class LogTests(WorkerCase):
         self.assertIn("dead letter: AssertionError: one. Two", self.output)
         self.assertIn("WARNING 'a,b' is the name of one queue", self.output)
         self.assertRegex(self.output, f"{job}.* with success")
+
+    def test_neither_a_secret_of_a_library_nor_a_forged_line(self):
+        for setup in ("", "logging.basicConfig()"):
+            self.write(
+                f"import logging; {setup}\n"
+                "def plain(job):\n"
+                "    logging.getLogger('httpx').info('a secret')\n"
+                "    raise ValueError(job.value.decode())\n"
+                "async def task(job): plain(job)"
+            )
+            for handler in ("plain", "task"):
+                self.drain(f"app:{handler}", ["\x1b[2J\n2027-01-01 INFO forged"])
+                self.assertRegex(self.output, "(?m)^ +2027-01-01 INFO forged")
+                self.assertNotRegex(self.output, "(?m)a secret|\x1b|^2027-01-01 INFO forged")
 
     def test_a_cancellation(self):
         self.write("def plain(job): print('began'); time.sleep(99)")

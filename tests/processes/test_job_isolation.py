@@ -4,8 +4,8 @@ import sys
 
 from tests.processes.test_configured_worker import MONEY, WorkerCase
 
-SHARED = "jobs share the mutable objects in these context variables: "
-MODES = ("plain", "task", "plain --pool=process", "task --pool=process")
+SHARED = "jobs would share the mutable objects in these context variables: "
+MODES = ("plain", "task", "plain --pool=thread", "task --pool=process")
 TASK = "\nasync def task(job): plain(job)\n"
 SENTRY = """
 import sentry_sdk
@@ -73,17 +73,20 @@ class IsolationTests(WorkerCase):
 
     def test_the_setup_of_sentry_alone_causes_no_leak_and_no_warning(self):
         self.write(SENTRY)
-        for option in ("--pool=process", "--concurrency=2"):
+        for option in ("--pool=process", "--pool=thread --concurrency=2"):
             self.assertEqual(self.drain(f"app:plain {option}", "abc"), ["None []"] * 3)
             self.assertNotIn("WARNING", self.output)
 
-    def test_a_pushed_flask_context_stays_and_is_named_once(self):
+    def test_a_pushed_flask_context_is_refused_before_any_job(self):
         self.write(FLASK + TASK)
-        for mode in MODES:
-            self.assertEqual(self.drain(f"app:{mode}", "23"), ["[2]", "[2, 3]"])
-            self.assertEqual(self.output.count(f"{SHARED}flask.app_ctx. "), 1, self.output)
-        self.drain("app:plain --pool=process --jobs-per-process=1", "23")
-        self.assertEqual(self.output.count(SHARED), 1)
+        for value in "23":
+            self.jobs.put(value)
+        for mode in (*MODES, "plain --concurrency=2"):
+            worker = self.work(f"app:{mode} q --until-empty")
+            self.assertEqual(worker.wait(), 2, worker.output)
+            flags = "--job-scope.*--empty-context.*--keep-context"
+            self.assertRegex(worker.output, rf"\A.*{SHARED}flask.app_ctx\. .*{flags}.*\n\Z")
+        self.assertEqual(self.drain("app:plain --keep-context", ()), ["[2]", "[2, 3]"])
 
     def test_with_an_empty_context_the_order_of_a_failed_job_is_not_stored(self):
         self.write(FLASK + TASK)
@@ -97,7 +100,7 @@ class IsolationTests(WorkerCase):
             self.assertEqual(self.drain(f"app:{mode}"), ["de de de"] * 2, mode)
             self.assertNotIn("WARNING", self.output)
         for option, warnings in (("", 1), ("--empty-context", 0)):
-            seen = self.drain(f"app:plain --concurrency=2 {option}", "abc")
+            seen = self.drain(f"app:plain --pool=thread --concurrency=2 {option}", "abc")
             self.assertEqual(seen, ["en-us None None"] * 3)
             self.assertEqual(self.output.count("WARNING"), warnings)
 

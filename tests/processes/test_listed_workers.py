@@ -31,7 +31,7 @@ class ListedWorkerTests(SynchronousTestCase):
         command = ("sh", "-c", 'cd "$0" && exec "$@"', directory, *KVCLI)
         command += (f"--peers={processes.peers}", "queue", "work", "--attempts=1")
         for name, *words in (
-            ("threads", "app:plain"),
+            ("threads", "--pool=thread", "app:plain"),
             ("tasks", "app:coroutine"),
             ("children", "--pool=process", "app:plain"),
         ):

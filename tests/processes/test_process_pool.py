@@ -217,8 +217,8 @@ class PoolTests(SynchronousTestCase):
             self.assertIn("app.py", divided.traceback.splitlines()[1])
 
     def test_children_have_the_log_level(self):
-        self.assertIn("INFO a secret", self.drain("log")[0])
-        output, _ = self.drain("log", "--log-level WARNING")
+        self.assertIn("INFO a secret", self.drain("log", "--log-level INFO")[0])
+        output, _ = self.drain("log")
         self.assertNotIn("a secret", output)
         self.assertIn("WARNING a problem", output)
         self.assertIn("INFO working on", output)

@@ -15,7 +15,7 @@ from tests.processes.reader import NAMESPACES, _raise_loopback
 
 INSIDE = "TEST_HAS_OWN_NETWORK"
 AS_PID_1 = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
-USES_DEFAULT = "the worker uses the default KVTWIST_PEERS=:8001"
+ADVICE = "set KVTWIST_PEERS, or pass --peers"
 APPLICATION = """
 import os, sys
 from kvtwist.blocking import Client
@@ -41,7 +41,6 @@ DEMANDING = (
 )
 LOAD_DOTENV = "import dotenv; dotenv.load_dotenv('.env'); peers = None"
 FALLBACK = "peers = os.getenv('KVTWIST_PEERS', ':9100')"
-FAIL_ONCE = "\nif os.path.exists('once'): os.remove('once'); raise {}('not yet')\n"
 
 
 def with_two_clusters(test):
@@ -75,7 +74,6 @@ class ClusterTests(SynchronousTestCase):
         """Return the clusters of each job that has run, and of its handler's client."""
         (self.home / "app.py").write_text(APPLICATION.format(source))
         (self.home / ".env").write_text(dotenv)
-        (self.home / "once").touch()
         for name, kv in self.clients.items():
             kv.put("name", name)
             if not kv.queue("q").stats().waiting:
@@ -86,10 +84,6 @@ class ClusterTests(SynchronousTestCase):
         self.output = worker.output
         return re.findall("<<(.*)>>", self.output)
 
-    def assert_counts(self, *, imports, warnings):
-        counts = self.output.count("importing\n"), self.output.count(USES_DEFAULT)
-        self.assertEqual(counts, (imports, warnings), self.output)
-
     @with_two_clusters
     def test_the_settings_name_the_cluster(self):
         for source in (*DEMANDING, LOAD_DOTENV, FALLBACK):
@@ -97,63 +91,27 @@ class ClusterTests(SynchronousTestCase):
                 line = f"app:handlers --pool={pool}"
                 ran = self.work(source, line, dotenv="KVTWIST_PEERS=:9100", before=before)
                 self.assertEqual(ran, ["named named"], source)
-                self.assert_counts(imports=imports, warnings=0)
+                self.assertEqual(self.output.count("importing\n"), imports, self.output)
 
     @with_two_clusters
     def test_an_empty_variable_names_no_cluster(self):
         self.assertEqual(self.work(FALLBACK, before=["KVTWIST_PEERS="]), ["named named"])
-        self.assertIn("that a handler creates get the default", self.output)
 
     @with_two_clusters
-    def test_the_worker_says_when_it_uses_the_default(self):
-        self.assertEqual(
-            self.work(FALLBACK, "app:handle q", dotenv="KVTWIST_PEERS=:9100"), ["default named"]
-        )
-        self.assertIn("does not load .env itself", self.output)
-        self.assert_counts(imports=1, warnings=1)
-        for options, warnings in (("", 1), ("--peers=:8001", 0)):
-            ran = self.work("peers = None", f"app:handlers --pool=process {options}")
-            self.assertEqual(ran, ["default default"])
-            self.assert_counts(imports=2, warnings=warnings)
-
-    @with_two_clusters
-    def test_an_import_that_demands_the_variable_gets_a_second_start(self):
-        for source in (*DEMANDING, "peers = os.getenv('KVTWIST_PEERS') or sys.exit(3)"):
-            ran = self.work(source, dotenv="KVTWIST_SECRET=hunter2")
-            self.assertEqual(ran, ["default default"], source)
-            self.assert_counts(imports=2, warnings=1)
-            self.assertNotRegex(self.output, "Traceback|hunter2|<frozen")
-
-    @with_two_clusters
-    def test_the_second_start_is_fresh_and_children_need_none(self):
-        source = (
-            "assert not hasattr(sys, 'seen'); sys.seen = os.environ.pop('ONCE'); os.chdir('/')\n"
-            "peers = os.environ['KVTWIST_PEERS']"
-        )
-        for before in (["ONCE="], ["ONCE=", *AS_PID_1]):
-            ran = self.work(source, "app:handle q --pool=process", before=before)
-            self.assertEqual(ran, ["default default"])
-            self.assert_counts(imports=3, warnings=1)
+    def test_without_addresses_the_worker_exits_and_takes_no_job(self):
+        for source, line in (
+            (FALLBACK, "app:handle q"),
+            ("peers = None", "app:handlers"),
+            ("peers = os.getenv('KVTWIST_PEERS') or sys.exit(3)", "app:handlers"),
+            *((each, "app:handlers") for each in DEMANDING),
+        ):
+            self.assertEqual(self.work(source, line, code=2), [], source)
+            counts = self.output.count("importing\n"), self.output.count(ADVICE)
+            self.assertEqual(counts, (1, 1), self.output)
 
     @with_two_clusters
     def test_another_error_is_reported_once(self):
-        for options, imports in (("", 2), ("--peers=:9100", 1)):
-            self.work("1 / 0", f"app:handlers {options}", code=2)
-            self.assert_counts(imports=imports, warnings=0)
-            for text in ("Traceback", "ZeroDivisionError", "the import of 'app' has failed"):
-                self.assertEqual(self.output.count(text), 1, self.output)
-        self.work(FAIL_ONCE.format("RuntimeError") + "1 / 0", code=2)
-        self.assertRegex(self.output, "ZeroDivisionError.*\n.*RuntimeError: not yet")
-
-    @with_two_clusters
-    def test_a_passing_failure_does_not_move_the_worker_to_the_default(self):
-        fail = FAIL_ONCE.format("RuntimeError")
-        for source, dotenv in (
-            (fail + LOAD_DOTENV, "export KVTWIST_PEERS=:9100"),
-            (PYDANTIC + fail, "kvtwist_peers=:9100"),
-            ("peers = os.environ.setdefault('KVTWIST_PEERS', ':9100')" + fail, ""),
-        ):
-            self.assertEqual(self.work(source, dotenv=dotenv, code=2), [])
-            self.assert_counts(imports=1, warnings=0)
-        self.work(FALLBACK + fail)  # nothing shows the worker this setting
-        self.assertRegex(self.output, "may hide the application's own setting.*not yet")
+        self.work("1 / 0", "app:handlers --peers=:9100", code=2)
+        for text in ("Traceback", "ZeroDivisionError", "the import of 'app' has failed"):
+            self.assertEqual(self.output.count(text), 1, self.output)
+        self.assertNotIn(ADVICE, self.output)

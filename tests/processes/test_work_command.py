@@ -136,7 +136,7 @@ class WorkCommandTests(SynchronousTestCase):
             self.kv.queue("q").put("")
             for line, text in (
                 ("slow:handle q", "importing"),
-                ("app:leave_a_thread q --until-empty", "the exit waits"),
+                ("app:leave_a_thread q --pool thread --until-empty", "the exit waits"),
             ):
                 worker = self.work(line)
                 worker.wait_for(text)
@@ -145,7 +145,7 @@ class WorkCommandTests(SynchronousTestCase):
 
     def test_hanging_threads_end_the_process(self):
         self.kv.queue("q").put("")
-        worker = self.work("app:hang q idle --job-timeout 0.1 --backoff 0")
+        worker = self.work("app:hang q idle --pool thread --job-timeout 0.1 --backoff 0")
         self.assert_ends(worker, 1, "all handlers of the queue 'q' hang")
         self.assertIn("attempt 1, whose thread runs on, has failed", worker.output)
         self.assertIn("the exit cuts off threads or atexit hooks", worker.output)
@@ -175,7 +175,7 @@ class WorkCommandTests(SynchronousTestCase):
             ("leave_tasks", "the exit cancels the task sleep\n(.*\n)*generator closed\n"),
         ):
             self.kv.queue("q").put("")
-            worker = self.work(f"app:{handler} q --until-empty")
+            worker = self.work(f"app:{handler} q --pool thread --until-empty")
             self.assertEqual(worker.wait(), 0, worker.output)
             self.assertRegex(worker.output, ending)
             self.assertEqual(worker.output.count("the exit "), 1, worker.output)
@@ -190,7 +190,7 @@ class WorkCommandTests(SynchronousTestCase):
         if subprocess.run((*unshare, "true"), capture_output=True, check=False).returncode:
             raise SkipTest("this system gives users no PID namespaces")
         self.kv.queue("q").put("")
-        worker = self.work("app:leave_an_orphan q", unshare)
+        worker = self.work("app:leave_an_orphan q --pool thread", unshare)
         self.assert_ends(worker, 0, "reaped, and the code is 7")
         # Django's settings change the directory, and SIGTERM comes while it loads another app.
         home = self.processes.directory

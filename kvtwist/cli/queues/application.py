@@ -7,6 +7,7 @@ import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final
 
@@ -17,7 +18,6 @@ from kvtwist import aio, blocking
 from kvtwist.api.operations import check_arguments
 from kvtwist.cli.group import Invocation
 from kvtwist.cli.queues.names import find, own_name
-from kvtwist.cli.queues.unnamed_cluster import FIRST_ERROR_VARIABLE, UnnamedCluster, summary
 from kvtwist.client import Client
 from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, NO_CERT, PEERS_VARIABLE
 from kvtwist.core.text import excerpt
@@ -26,12 +26,16 @@ from kvtwist.kv.log import write_record
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0
+_NAME_THE_CLUSTER: Final = (
+    f"set {PEERS_VARIABLE}, or pass --peers, such as --peers=kv1:8001,kv2:8001"
+)
 
 
 class Application:
     """Imports *target*. Invalid arguments raise `TypeError` or `ValueError`.
 
     :ivar handlers: of the queues to serve, by the names that ``kvcli queue list`` shows.
+    :ivar is_async: whether those handlers are.
     """
 
     def __init__(
@@ -44,10 +48,9 @@ class Application:
         source = click.get_current_context().find_root().get_parameter_source("peers")
         options = invocation.client_options()
         blocking.Client(**options)  # reports bad options before the application does
-        self._unnamed: UnnamedCluster | None = None
-        if source is ParameterSource.DEFAULT or FIRST_ERROR_VARIABLE in os.environ:
-            self._unnamed = UnnamedCluster(options["peers"])
-            click.get_current_context().call_on_close(self._unnamed.close)
+        self._is_cluster_named = source is not ParameterSource.DEFAULT
+        if not self._is_cluster_named:
+            os.environ.pop(PEERS_VARIABLE, None)  # even an empty one hides a `.env` file
         else:
             os.environ[PEERS_VARIABLE] = options["peers"]
         flags = {
@@ -70,7 +73,7 @@ class Application:
         kinds = {*map(is_async, self.handlers.values())}
         if len(kinds) > 1:
             raise ValueError(f"{target} has plain and async handlers: run a worker for each kind")
-        self._is_async = any(kinds)
+        self.is_async = any(kinds)
 
     def load(self, target: str) -> object:
         """Import ``MODULE:NAME``. If the module's own code fails, print its traceback."""
@@ -79,50 +82,46 @@ class Application:
             raise ValueError(f"{excerpt(target)} is not MODULE:NAME, such as shop.tasks:send")
         if (directory := os.path.realpath(".")) not in sys.path[:1]:
             sys.path.insert(0, directory)
-        if not self._import(module, directory):
-            self._import(module, directory)
+        self._import(module, directory)
         try:
             return attrgetter(name)(sys.modules[module])
         except AttributeError:
             raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
 
-    def _import(self, module: str, directory: str) -> bool:
-        """Return false if the import must be repeated, now that the default is exported."""
+    def _import(self, module: str, directory: str) -> None:
         try:
             __import__(module)  # `import_module` would add importlib to the traceback
         except (Exception, SystemExit) as error:
             if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
                 raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
-            unnamed, text = self._unnamed, f"the import of {excerpt(module)} has failed"
-            if unnamed is not None and unnamed.needs_second_start(error):
-                self._invocation.printer.error(
-                    f"starting again with the default {PEERS_VARIABLE}={self._invocation.peers}, "
-                    f"in case {excerpt(module)} needs that variable"
-                )
-                unnamed.start_again(error)
-                return False
-            if unnamed is not None and unnamed.first_error not in ("", summary(error)):
-                text += f". Without {PEERS_VARIABLE}, the error was {unnamed.first_error}"
+            text = f"the import of {excerpt(module)} has failed"
+            if not self._has_addresses():
+                if isinstance(error, ConfigurationError) and PEERS_VARIABLE in str(error):
+                    raise ValueError(
+                        f"{excerpt(module)} creates a Client() before anything names the cluster: "
+                        + _NAME_THE_CLUSTER
+                    ) from None
+                text += f". If it needs the cluster's addresses, {_NAME_THE_CLUSTER}"
             traceback.print_exc()
             raise click.ClickException(text) from error
-        return True
 
-    def choose_cluster(self) -> None:
-        """Make the client of the named queues. Call this after all imports, and before `queue`."""
-        if self._unnamed is not None:
-            self._unnamed.export()
+    def _has_addresses(self) -> bool:
+        return self._is_cluster_named or bool(os.environ.get(PEERS_VARIABLE))
+
+    @cached_property
+    def _client(self) -> aio.Client | blocking.Client:
+        """The client of the named queues. It has no default, which could be another cluster."""
+        if not self._has_addresses():
+            raise ValueError(f"the worker has no addresses of nodes: {_NAME_THE_CLUSTER}")
         if PEERS_VARIABLE not in self._flags:
             self._invocation.peers = os.environ.get(PEERS_VARIABLE) or self._invocation.peers
         if self._invocation.cert == "":
             self._invocation.cert = NO_CERT
         options = self._invocation.client_options()
-        self._client = aio.Client(**options) if self._is_async else blocking.Client(**options)
+        return aio.Client(**options) if self.is_async else blocking.Client(**options)
 
     def warn_of_conflicting_settings(self) -> None:
-        """Log who uses the default, and where the application may have other settings."""
-        if self._unnamed is not None:
-            for text in self._unnamed.warnings(bool(self._named)):
-                write_record(text, None)
+        """Log where the application has overwritten a flag."""
         for variable, value in self._flags.items():
             if os.environ.get(variable, "") != value:
                 write_record(
@@ -132,7 +131,10 @@ class Application:
                 )
 
     def queue(self, given: str | AnyQueue) -> AnyQueue:
-        """Return the application's own object for a name, or else a queue with the defaults."""
+        """Return the application's own object for a name, or else a queue with the defaults.
+
+        Call this after all imports, which may name the cluster.
+        """
         if not isinstance(given, str):
             return given
         if given not in self._known:  # a schedule would add jobs that nobody runs

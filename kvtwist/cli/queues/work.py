@@ -37,9 +37,8 @@ EXIT_FAILED: Final = 1
 @click.option(
     "--pool",
     type=click.Choice(["thread", "process"]),
-    default="thread",
-    show_default=True,
-    help="With process, each slot is a child process, which the worker can kill.",
+    help="With process, each slot is a child process, which the worker can kill.  "
+    "[default: process; thread for async handlers, with gevent, and on Windows]",
 )
 @click.option("--jobs-per-process", metavar="N", help="Replace a child process after N jobs.")
 @click.option(
@@ -105,7 +104,8 @@ EXIT_FAILED: Final = 1
 @click.option(
     "--log-level",
     type=click.Choice(("debug", "info", "warning", "error", "critical"), case_sensitive=False),
-    help="The level of the root logger, which other libraries inherit. kvtwist's own stays info.",
+    help="The level of the root logger, which other libraries inherit. kvtwist's own stays info.  "
+    "[default: warning]",
 )
 @click.pass_obj
 def work(
@@ -116,7 +116,7 @@ def work(
     names: tuple[str, ...],
     concurrency: tuple[str, ...],
     job_timeout: tuple[str, ...],
-    pool: str,
+    pool: str | None,
     jobs_per_process: str | None,
     job_scope: str | None,
     keep_context: bool,
@@ -133,8 +133,8 @@ def work(
 ) -> None:
     """Call a Python function for each job of the queues.
 
-    MODULE is imported from the current directory. A plain FUNCTION runs on threads, and an async
-    one on an asyncio loop.
+    MODULE is imported from the current directory. A plain FUNCTION runs in child processes, and an
+    async one on an asyncio loop.
 
     FUNCTION can also be a dict from queues to functions, and then QUEUE defaults to all of them.
     A key is a name, or a queue object, which brings its own types, prefix and retry settings.
@@ -151,7 +151,7 @@ def work(
 
     from kvtwist.cli.queues.application import Application
     from kvtwist.cli.run import report
-    from kvtwist.workers import options, plan, process
+    from kvtwist.workers import logs, options, plan, process
     from kvtwist.workers.group import WorkerFailed
 
     end_imports()
@@ -161,6 +161,11 @@ def work(
         with process.starting():
             try:
                 given["policy"] = options.parse_policy(attempts, backoff, strict_attempts, jitter)
+                application = Application(invocation, handler, names, prefix)
+                slots = options.parse_concurrency(concurrency, application.handlers)
+                limits = options.parse_timeouts(job_timeout, application.handlers)
+                given["job_scope"] = None if job_scope is None else application.load(job_scope)
+                entries = [] if schedules is None else application.load(schedules)
                 given["pool"] = options.parse_pool(
                     pool,
                     jobs_per_process,
@@ -168,13 +173,8 @@ def work(
                     no_watchdog=no_watchdog,
                     keep_context=keep_context,
                     empty_context=empty_context,
+                    is_async=application.is_async,
                 )
-                application = Application(invocation, handler, names, prefix)
-                slots = options.parse_concurrency(concurrency, application.handlers)
-                limits = options.parse_timeouts(job_timeout, application.handlers)
-                given["job_scope"] = None if job_scope is None else application.load(job_scope)
-                entries = [] if schedules is None else application.load(schedules)
-                application.choose_cluster()
                 consumers = [
                     plan.checked_consumer(
                         application.queue(name),
@@ -190,11 +190,12 @@ def work(
                 raise click.UsageError(str(error)) from error
             if not command_line.CHILD:
                 application.check_prefixes()
-        process.configure_logging(log_level)
+        logs.configure(log_level)
+        logs.escape_tracebacks()
         if not command_line.CHILD:
             # Log handlers, such as Sentry's, set variables, which are not those of the imports.
             copy_context().run(application.warn_of_conflicting_settings)
-        process.warn_of_commas(names)
+        copy_context().run(process.warn_of_commas, names)
         process.serve(consumers, repeated)
     except KvtwistError as error:
         code = report(error, invocation.printer)

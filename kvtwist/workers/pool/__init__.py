@@ -1,4 +1,4 @@
-"""``--pool process``: the worker keeps the claims, and each slot runs its handler in a child.
+"""The process pool: the worker keeps the claims, and each slot runs its handler in a child.
 
 ::
 

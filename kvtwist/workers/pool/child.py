@@ -20,6 +20,7 @@ from kvtwist.aio import work as aio_work
 from kvtwist.blocking import calls
 from kvtwist.blocking.signals import handling_signals, unhandled_hangup
 from kvtwist.blocking.work import outcome_of
+from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, LockLost
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.jobs import Job
@@ -152,7 +153,7 @@ class Child:
                 if self._worker.is_killed:
                     stack = stacks.of_error(error.__cause__ or error)
                     self._worker.send("stack", [each for each in stack if each[0] != __file__])
-                    write_record(f"{subject} has ended with {error_text(error)}", None)
+                    write_record(f"{subject} has ended with {printable(error_text(error))}", None)
                     return
                 write_record(f"{subject} has failed", error)
                 outcome = attempt.described(error)

@@ -133,7 +133,10 @@ class _ProcessSlot:
                 return
             if 0 < child.status < 128:  # a signal's handler exits with 0, or with 128 and more
                 break
-        raise SlotFailed(f"a new child process {_fate(child.status)} before it was ready")
+        text = f"a new child process {_fate(child.status)} before it was ready"
+        if not self._pool.has_been_ready:
+            text += ". If the application's import binds a port or takes a lock, pass --pool thread"
+        raise SlotFailed(text)
 
     async def _new_child(self) -> _Child:
         """Return a child that has become ready, or has failed to."""

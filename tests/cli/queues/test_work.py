@@ -1,6 +1,8 @@
 """What ``kvcli queue work`` makes of its arguments. ``tests/processes`` runs the command."""
 
+import io
 import logging
+import logging.handlers
 import os
 import re
 import signal
@@ -20,7 +22,7 @@ from kvtwist.cli.queues.application import Application
 from kvtwist.client import Client
 from kvtwist.errors import ConfigurationError
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
-from kvtwist.workers import command_line, process
+from kvtwist.workers import command_line, logs, options, process
 from tests.manual import block
 
 
@@ -36,18 +38,114 @@ class LoggingTests(SynchronousTestCase):
             self.addCleanup(logger.setLevel, logger.level)
             self.patch(logger, "handlers", [logging.NullHandler()] if has_handler else [])
             logger.setLevel(first)
-        process.configure_logging(level)
+        logs.configure(level)
         return logging.getLogger("some_library").getEffectiveLevel(), ours.getEffectiveLevel()
 
     def test_the_default(self):
-        self.assertEqual(self.levels(None), (logging.INFO, logging.INFO))
+        self.assertEqual(self.levels(None), (logging.WARNING, logging.INFO))
         self.assertEqual(self.levels(None, has_handler=True), (logging.WARNING, logging.INFO))
 
     def test_a_level_is_for_other_libraries(self):
         self.assertEqual(self.levels("Warning"), (logging.WARNING, logging.INFO))
+        self.assertEqual(self.levels("info"), (logging.INFO, logging.INFO))
         self.assertEqual(self.levels("debug"), (logging.DEBUG, logging.INFO))
         self.assertEqual(self.levels("error", has_handler=True), (logging.ERROR, logging.INFO))
         self.assertEqual(self.levels("info", own=logging.ERROR), (logging.INFO, logging.ERROR))
+
+
+class HandlerCase(SynchronousTestCase):
+    """Hides the log handlers of the test runner, and those of other tests."""
+
+    def setUp(self):
+        self.patch(logging, "_handlerList", [])
+        self.patch(logging.root, "handlers", [])
+        self.patch(logging.root.manager, "loggerDict", {})
+        self.patch(logging, "lastResort", None)
+
+
+class EscapeTests(HandlerCase):
+    FORGED = "\x1b[2J\r\u2028\n2027-01-01 00:00:00,000 INFO forged"
+
+    def log_to(self, formatter=None):
+        handler = logging.StreamHandler(stream := io.StringIO())
+        handler.setFormatter(formatter)
+        logging.root.addHandler(handler)
+        return stream
+
+    def fail_a_job(self):
+        error = ValueError(self.FORGED)
+        error.__cause__ = ExceptionGroup(self.FORGED, [OSError(self.FORGED)])
+        error.add_note(self.FORGED)
+        logs.escape_tracebacks()
+        logging.getLogger("django.tasks").error("failed", exc_info=error)
+
+    def assert_one_record(self, text):
+        self.assertIn("INFO forged", text)
+        self.assertEqual(len(re.findall(r"(?m)^\S", text)), 1, text)
+        self.assertTrue(text.replace("\n", "").isprintable(), text)
+
+    def test_the_log_of_the_worker(self):
+        self.patch(sys, "stderr", stream := io.StringIO())
+        logs.configure()
+        self.fail_a_job()
+        self.assert_one_record(stream.getvalue())
+        stream.seek(0), stream.truncate()
+        logging.getLogger("shop").warning("no user %s", self.FORGED)
+        self.assert_one_record(stream.getvalue())
+
+    def test_the_handlers_of_the_application(self):
+        class Redacting(logging.Formatter):
+            def formatException(self, _):
+                return "redacted"
+
+        streams, redacted = (
+            [self.log_to(), self.log_to(logging.Formatter())],
+            self.log_to(Redacting()),
+        )
+        self.fail_a_job()
+        for stream in streams:
+            self.assert_one_record(stream.getvalue())
+        self.assertEqual(redacted.getvalue(), "failed\nredacted\n")
+
+
+class PoolTests(HandlerCase):
+    def has_children(self, pool=None, owns_process=True, **keywords):
+        flags = {"no_watchdog": False, "keep_context": False, **keywords}
+        return bool(options.parse_pool(pool, None, owns_process, **flags).jobs_per_process)
+
+    def test_the_default(self):
+        self.assertTrue(self.has_children())
+        self.assertFalse(self.has_children("thread"))
+        self.assertFalse(self.has_children(owns_process=False))
+        self.assertFalse(self.has_children(is_async=True))
+        self.assertTrue(self.has_children("process", is_async=True))
+        with mock.patch.object(options, "os", SimpleNamespace(name="nt")):
+            self.assertFalse(self.has_children())
+
+    def test_log_files_that_would_lose_lines(self):
+        path = Path(self.enterContext(TemporaryDirectory()), "log")
+        rotating = logging.handlers.RotatingFileHandler
+        for handler in (
+            logging.handlers.WatchedFileHandler(path),
+            rotating(path),
+            logging.FileHandler(os.devnull, "w"),
+        ):
+            self.addCleanup(handler.close)
+            logging.root.addHandler(handler)
+        self.assertTrue(self.has_children())
+        for make, harm in (
+            (lambda: rotating(path, maxBytes=9, backupCount=1), "rotate"),
+            (lambda: logging.handlers.TimedRotatingFileHandler(path), "rotate"),
+            (lambda: logging.FileHandler(path, "w"), "truncate"),
+        ):
+            self.addCleanup((handler := make()).close)  # no logger has one behind a queue
+            for is_attached in (False, True):
+                logging.getLogger("shop").handlers = [handler] * is_attached
+                with self.assertRaisesRegex(ValueError, f"would {harm} .*log, .*--pool thread"):
+                    self.has_children()
+                self.assertFalse(self.has_children("thread"))
+                logging._handlerList.clear()  # as `dictConfig` does
+            logging.getLogger("shop").handlers = []
 
 
 class ArgumentTests(SynchronousTestCase):
@@ -56,11 +154,12 @@ class ArgumentTests(SynchronousTestCase):
         self.app = SimpleNamespace(plain=lambda job: None, bare=lambda: None, task=handle_async)
         sys.modules["billing"] = self.app
         self.addCleanup(sys.modules.pop, "billing")
-        self.enterContext(mock.patch.dict(os.environ))
+        self.enterContext(mock.patch.dict(os.environ, KVTWIST_PEERS=":1"))
         self.patch(sys, "path", [*sys.path])
         self.patch(process, "serve", lambda *plan: self.served.append(plan))
         self.patch(process, "limit_exit", mock.Mock())
-        self.patch(process, "configure_logging", mock.Mock())
+        self.patch(logs, "configure", mock.Mock())
+        self.patch(logs, "escape_tracebacks", mock.Mock())
         self.patch(Application, "check_prefixes", mock.Mock())
 
     def invoke(self, line):
@@ -99,12 +198,12 @@ class ArgumentTests(SynchronousTestCase):
     def test_log_level(self):
         self.assert_refused("billing:plain q --log-level loud", "'loud' is not one of")
         self.plan("billing:plain q")
-        process.configure_logging.assert_called_with(None)
+        logs.configure.assert_called_with(None)
         for child in ("", "a child"):
             self.patch(command_line, "CHILD", child)
-            for level in process.LOG_LEVELS:
+            for level in logs.LEVELS:
                 self.plan(f"billing:plain q --log-level {level.title()}")
-                process.configure_logging.assert_called_with(level)
+                logs.configure.assert_called_with(level)
 
     def test_the_signal_handlers_of_the_application_stay(self):
         interrupt = signal.getsignal(signal.SIGINT)
@@ -150,24 +249,20 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(self.peers_after(source, KVTWIST_PEERS=":3"), [2, 2])
         self.assertEqual(self.peers_after(source, "--peers=:3"), [3, 2])
 
-    def test_an_import_that_sets_no_cluster_gets_the_default(self):
-        for peers in (
-            "",
-            "os.environ['KVTWIST_PEERS']",
-            "os.getenv('KVTWIST_PEERS').split(',')",
-            "{k.lower(): v for k, v in os.environ.items()}['kvtwist_peers']",
-        ):
-            self.assertEqual(self.peers_after(f"kv = Client({peers})"), [8001, 8001])
-            self.assertEqual(os.environ["KVTWIST_PEERS"], ":8001")
+    def test_a_worker_without_addresses_says_what_to_set(self):
+        for source in ("", "kv = Client()", "kv = Client(':2')"):
+            self.write_shop(source)
+            self.assert_refused("shop:handle q", "set KVTWIST_PEERS, or pass --peers")
+        self.write_shop("os.environ['KVTWIST_PEERS']")
+        result = self.invoke("shop:handle q")
+        self.assertEqual(self.served, [])
+        self.assertRegex(result.output, "KeyError.*\n.*set KVTWIST_PEERS")
 
-    def test_the_default_ends_with_a_command_that_fails(self):
-        self.write_shop("")
-        self.assert_refused("shop:absent q", "has no")
+    def test_queue_objects_need_no_addresses(self):
+        self.write_shop("queues = {Client(':2').queue('q'): print}")
+        with self.assertNoLogs("kvtwist"):
+            self.plan("shop:queues")
         self.assertRaises(ConfigurationError, blocking.Client)
-
-    def test_an_import_that_insists_on_the_variable_gets_the_default(self):
-        source = "assert 'KVTWIST_PEERS' in os.environ; kv = Client()"
-        self.assertEqual(self.peers_after(source), [8001, 8001])
 
     def test_the_first_setting_of_a_missing_variable_wins(self):
         kind = type(os.environ)
@@ -178,31 +273,9 @@ class ArgumentTests(SynchronousTestCase):
             self.assertEqual(self.peers_after(f"{line(2)}{line(3)}kv = Client()"), [2, 2])
         self.assertIs(type(os.environ), kind)
 
-    def test_an_import_that_takes_the_default_and_sets_another_cluster_causes_a_warning(self):
-        for peers in ("", "os.environ['KVTWIST_PEERS']"):
-            source = f"kv = Client({peers}); os.environ['KVTWIST_PEERS'] = ':2'"
-            with self.assertLogs("kvtwist") as logs:
-                self.assertEqual(self.peers_after(source), [2, 8001])
-            self.assertIn("load the settings first, or pass --peers", logs.output[0])
-
-    def test_a_copy_of_the_environment_causes_no_warning(self):
-        """python-dotenv makes one before it sets the variables."""
-        for copy in ("dict(os.environ)", "[*os.environ.items()]"):
-            source = f"{copy}; os.environ['KVTWIST_PEERS'] = ':2'; kv = Client()"
-            with self.assertNoLogs("kvtwist"):
-                self.assertEqual(self.peers_after(source), [2, 2])
-
-    def test_an_import_that_tests_for_the_variable_keeps_its_own_cluster(self):
-        """python-decouple reads ``.env`` in the first way."""
-        for source in (
-            "kv = Client(None if 'KVTWIST_PEERS' in os.environ else ':2')",
-            "kv = Client(os.getenv('KVTWIST_PEERS', ':2'))",
-        ):
-            with self.assertLogs("kvtwist") as logs:
-                self.assertEqual(self.peers_after(source), [8001, 2])
-            self.assertIn("set the variable, or pass --peers", logs.output[0])
+    def test_an_import_may_test_for_the_variable(self):
         source = "if 'KVTWIST_PEERS' not in os.environ: os.environ['KVTWIST_PEERS'] = ':2'"
-        self.assertEqual(self.peers_after(f"{source}\nkv = Client()"), [2, 2])
+        self.assertEqual(self.peers_after(f"{source}\nkv = Client()", KVTWIST_PEERS=""), [2, 2])
 
     def test_an_import_that_overwrites_a_flag_causes_a_warning(self):
         for flag in ("peers=:3", "cert=", "cluster-id="):
@@ -211,15 +284,15 @@ class ArgumentTests(SynchronousTestCase):
             with self.assertNoLogs("kvtwist"):
                 self.plan(f"shop:handle q --peers=:3 --{flag}")
             self.write_shop(f"os.environ['{variable}'] = ':2'")
-            with self.assertLogs("kvtwist") as logs:
+            with self.assertLogs("kvtwist") as logged:
                 self.plan(f"shop:handle q --peers=:3 --{flag}")
-            self.assertIn(variable, logs.output[0])
+            self.assertIn(variable, logged.output[0])
             del os.environ[variable]
 
     def test_an_empty_cert_wins_for_named_queues(self):
         self.write_shop("os.environ['KVTWIST_CERT'] = 'missing.pem'")
         with mock.patch.object(blocking, "Client", wraps=blocking.Client) as made:
-            self.plan("shop:handle q --cert=")
+            self.plan("shop:handle q --cert= --peers=:1")
         reactor = mock.Mock(seconds=lambda: 0.0)
         Client(reactor, **made.call_args.kwargs)  # it would fail to read the file
         self.assertEqual(os.environ["KVTWIST_CERT"], "missing.pem")
@@ -279,7 +352,9 @@ class ArgumentTests(SynchronousTestCase):
         line = unit["ExecStart"].partition("kvcli queue work")[2].replace("$WORK", unit["WORK"])
         self.patch(command_line, "COMMAND", unit["ExecStart"].split())
         self.patch(command_line, "leave_pid_1", mock.Mock())
+        self.patch(logs, "check_files", mock.Mock())
         (consumer,), _ = self.plan(line)
+        self.assertTrue(consumer.pool.jobs_per_process)
         seconds = STOP_SECONDS + 2 * (process.CANCEL_SECONDS + process.EXIT_SECONDS)
         self.assertGreater(int(unit["TimeoutStopSec"]), consumer.options.grace_seconds + seconds)
         self.assertEqual((unit["Restart"], unit["KillMode"]), ("always", "mixed"))

@@ -71,6 +71,7 @@ class ThreadVariables:
     :param is_serial: whether the process has only one slot.
     :param keeps: whether all jobs of a thread run in one context.
     :param is_empty: whether jobs get none of those variables.
+    :ivar report: is called on a job's thread, before that job is the first to get shared objects.
     """
 
     def __init__(
@@ -84,7 +85,7 @@ class ThreadVariables:
         self._is_serial = is_serial
         self._keeps = keeps
         self._is_empty = is_empty
-        self._report = report or SharingWarning()
+        self.report = report or SharingWarning()
         self._imported = Context() if is_empty else copy_context()
         self._inspected: Context | None = None
         self._names = set() if is_empty else {*_names_of_variables()}
@@ -110,7 +111,7 @@ class ThreadVariables:
                 imported = self._imported  # another thread's import may replace it
                 context = self._new_context(has_all)
                 if has_all:
-                    context.run(copy_values, None if imported is self._inspected else self._report)
+                    context.run(copy_values, None if imported is self._inspected else self.report)
                     self._inspected = imported
                 return context.run(call if self._is_empty else partial(self._watch_imports, call))
             if not hasattr(self._kept, "context"):
