@@ -4,7 +4,7 @@ pip install 'PATH/TO/kvtwist[typed]' fastapi uvicorn pytest httpx2
 pytest                      # starts its own nodes
 export KVTWIST_PEERS=:8001,:8002,:8003
 uvicorn service:app
-kvcli queue work service:HANDLERS --schedules service:SCHEDULES --pool process --job-timeout 1m
+kvcli queue work service:HANDLERS --schedules service:SCHEDULES --job-timeout 1m
 curl -X POST 'localhost:8000/invoices/7?customer=alice&net=10'
 curl 'localhost:8000/jobs/7?wait=5'
 kvcli put shop/config/web '{"per_minute": 100}'

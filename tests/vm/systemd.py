@@ -81,7 +81,7 @@ class Systemd(Part):
         unit = "kvworker-django@shop"
         self.on(
             "kv2",
-            "sed -i 's/^WORK=.*/WORK=--pool process/' /etc/shop/worker.env\n"
+            "sed -i 's/^WORK=.*/WORK=--job-timeout 5m/' /etc/shop/worker.env\n"
             "install -m 644 contrib/systemd/kvworker-django@.service /etc/systemd/system/\n"
             f"systemctl start {unit}",
         )
