@@ -1,6 +1,6 @@
 """Writes Django's cache far beyond its bound, and measures what that does to everything else.
 
-"Without eviction" is the same load on a cache alias without the option ``EVICTABLE``.
+"Without eviction" is the same load on a cache alias with ``"EVICTABLE": False``.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from django.contrib.sessions.backends.base import CreateError, SessionBase, Upda
 
 from kvtwist.api.operations import TTL_SECONDS_MAX
 from kvtwist.blocking import Condition, Put
-from kvtwist.django.clients import shared_client
+from kvtwist.django.clients import shared_client, site_prefix
 from kvtwist.django.session_fallbacks import SessionFallbacks
 from kvtwist.errors import ConditionsFailed
 
@@ -24,7 +24,7 @@ because its request may save it again, and would otherwise take it for a logout.
 
 
 class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
-    """One session, under `key_prefix` and the value of the browser's cookie.
+    """One session, under ``KVTWIST_PREFIX``, `key_prefix` and the value of the browser's cookie.
 
     Django derives the asynchronous methods from these.
     """
@@ -98,4 +98,4 @@ class SessionStore(SessionBase, SessionFallbacks):  # type: ignore[misc]
         return bool(super()._validate_session_key(key)) and len(key) <= KEY_LENGTH_MAX
 
     def _key(self, session_key: str | None) -> bytes:
-        return f"{self.key_prefix}{session_key}".encode(errors="surrogatepass")
+        return f"{site_prefix()}{self.key_prefix}{session_key}".encode(errors="surrogatepass")

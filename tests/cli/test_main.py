@@ -642,7 +642,7 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual(self.kvcli("local", "--redis"), (0, "", ""))
         flags = ("in_memory", "is_fresh", "verbose")
         usual, others = ({"groups": None, **dict.fromkeys(flags, each)} for each in (False, True))
-        usual["evictable_bytes_max"], others["evictable_bytes_max"] = 0, 1 << 20
+        usual["evictable_bytes_max"], others["evictable_bytes_max"] = None, 1 << 20
         given = {"replicas": 5, "partitions": 16}
         expected = [
             mock.call(None, 8001, {}, mock.ANY, page_port=8101, proxies={}, **usual),

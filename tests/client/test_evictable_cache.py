@@ -1,27 +1,17 @@
-"""The option ``EVICTABLE`` of a cache, and the warning that nothing is evicted."""
+"""Which entries of a cache the nodes may evict, and the keys of a second site."""
 
-from contextlib import ExitStack
-from unittest import mock
-
+from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
-from twisted.internet.defer import Deferred
-from twisted.trial.unittest import SynchronousTestCase
+from django.test import override_settings
 
-from kvtwist.client import redirects
-from kvtwist.core.rights import Kind, Principal
-from kvtwist.django import eviction_check
+from kvtwist.core.eviction import is_evictable
 from kvtwist.django.cache import KvtwistCache
-from kvtwist.django.eviction_check import RETRY_SECONDS, warn_unless_evicting
-from kvtwist.node.limits import Limits
-from kvtwist.node.monitoring.responders import StatusResponders
-from tests.certificates import Certificates
+from kvtwist.django.sessions import SessionStore
 from tests.client.test_django import DjangoCase
-from tests.cluster import CLIENT_IP, ip_of
-from tests.durable import DurableCase, DurableCluster
-from tests.engines.gateways import Gateways
 
+BACKEND = "kvtwist.django.cache.KvtwistCache"
 EVICTABLE = {"OPTIONS": {"EVICTABLE": True}}
-LIMITS = Limits(evictable_bytes_max=1 << 20)
+PAGE = "x" * 300
 
 
 class OptionTests(DjangoCase):
@@ -54,107 +44,66 @@ class OptionTests(DjangoCase):
             error = self.assertRaises(ImproperlyConfigured, KvtwistCache, "", {"OPTIONS": options})
             self.assertIn("EVICTABLE", str(error))
 
-    def test_the_first_write_starts_one_check_and_does_not_wait(self):
-        started = []
+    def marked(self):
+        names = [each.key for each in self.kv.scan("") if is_evictable(each.key, each.value)]
+        return {name.rpartition(b":")[2].decode() for name in names}
 
-        async def endless(client):
-            started.append(client)
-            await Deferred()
+    def test_each_call_marks_large_values_and_no_small_one(self):
+        cache = KvtwistCache("", {})
+        cache.set("set", PAGE)
+        cache.add("add", PAGE)
+        cache.set_many({"many": PAGE, "small": "x" * 200, "number": 5})
+        cache.get_or_set("get_or_set", PAGE)
+        cache.set("incr", [])
+        cache.incr("incr", [PAGE])
+        cache.set("{tag}", PAGE)
+        cache.set("shrunk", PAGE)
+        cache.set("shrunk", "lock")
+        self.assertEqual(self.marked(), {"set", "add", "many", "get_or_set", "incr", "{tag}"})
+        exact = KvtwistCache("", {"OPTIONS": {"EVICTABLE": False}})  # reads as 0.11.0 does
+        self.assertEqual((cache.get("set"), exact.get("set")), (PAGE, PAGE))
 
-        def checks(write, params):
-            started.clear()
-            eviction_check._checked.clear()
-            for _ in range(2):
-                write(KvtwistCache("", params))
-            self.kv.delete("django:cache:::1:a")  # the client's thread has now run the check
-            self.kv.delete("kvtwist-evictable:django:cache:::1:a")
-            return len(started)
-
-        self.patch(eviction_check, "warn_unless_evicting", endless)
-        for write in (
-            lambda cache: cache.set("a", 1),
-            lambda cache: cache.add("a", 1),
-            lambda cache: cache.set_many({"a": 1}),
-        ):
-            self.assertEqual((checks(write, EVICTABLE), checks(write, {})), (1, 0))
-        peers = tuple(self.kv._peers)
-        redirect = redirects.Redirect(frozenset(peers), peers, b"test:")
-        with mock.patch.object(redirects, "active", redirect):
-            self.assertEqual(checks(lambda cache: cache.set("a", 1), EVICTABLE), 0)
+    def test_an_alias_that_must_stay_exact(self):
+        KvtwistCache("", {"OPTIONS": {"EVICTABLE": False}}).set("a", PAGE)
+        with override_settings(CACHES={"default": {"BACKEND": BACKEND, **EVICTABLE}}):
+            KvtwistCache("", {}).set("b", PAGE)
+        self.assertEqual((len(self.keys()), self.marked()), (2, set()))
 
 
-class WarningTests(DurableCase):
-    size, partitions = 3, 8
+class SecondSiteTests(DjangoCase):
+    def test_it_shares_neither_cache_nor_sessions_and_is_bounded(self):
+        first, session = KvtwistCache("", {"KEY_PREFIX": "staging"}), SessionStore()
+        first.set("a", "first")
+        session.create()
+        with override_settings(KVTWIST_PREFIX="staging"):
+            for key_prefix in ("", "staging"):
+                second = KvtwistCache("", {"KEY_PREFIX": key_prefix})
+                self.assertTrue(second.add("a", PAGE))
+                (item,) = self.kv.scan("django:cache:staging@")
+                self.assertTrue(is_evictable(item.key, item.value))
+                second.clear()
+            self.assertFalse(SessionStore().exists(session.session_key))
+            SessionStore().delete(session.session_key)
+        self.assertEqual((first.get("a"), session.exists(session.session_key)), ("first", True))
 
-    def setUp(self):
-        self.unbounded, status = set(), StatusResponders._status
-
-        def without_bound(*arguments):
-            answer = status(*arguments)
-            if answer["name"] in self.unbounded:
-                del answer["evictable_bytes_max"]
-            return answer
-
-        self.patch(StatusResponders, "_status", without_bound)
-        self.patch(eviction_check, "_warned", set())
-        self.start_cluster()
-        self.lines = []
-
-    def start_cluster(self):
-        self.cluster = DurableCluster(self.size, self.partitions)
-        self.cluster.limits = LIMITS
-        self.found()
-
-    def check(self, client):
-        client._kv.links.log.report = lambda subject, news: (
-            subject == "the cache" and self.lines.append(news)
-        )
-        return Deferred.fromCoroutine(warn_unless_evicting(client))
-
-    def test_nodes_that_evict(self):
-        self.result(self.check(self.client))
-        self.assertEqual(self.lines, [])
-
-    def test_one_warning_names_a_leader_that_does_not(self):
-        leader = self.result(self.client.topology()).leaders[0]
-        self.unbounded.add(leader.name)
-        for _ in range(2):
-            self.result(self.check(self.client))
-        (line,) = self.lines
-        self.assertRegex(line, f"{leader.name} evicts nothing.* --evictable-bytes-max")
-
-    def test_an_outage_only_delays_the_check(self):
-        self.unbounded.update(each.name for each in self.result(self.client.topology()).members)
-        with ExitStack() as cuts:
-            for number in (1, 2, 3):
-                cuts.enter_context(self.cluster.network.cut(CLIENT_IP, ip_of(number)))
-            checking = self.check(self.client)
-            self.cluster.run(10)
-        self.assertEqual(self.lines, [])
-        self.cluster.run(RETRY_SECONDS)
-        self.result(checking)
-        self.assertEqual(len(self.lines), 1)
+    def test_a_bad_prefix(self):
+        for prefix in (None, b"a", "{a}"):
+            with override_settings(KVTWIST_PREFIX=prefix):
+                self.assertRaisesRegex(ImproperlyConfigured, "KVTWIST_PREFIX", KvtwistCache, "", {})
 
 
-class GatewayTests(SynchronousTestCase):
-    def test_it_warns(self):
-        self.patch(eviction_check, "_warned", set())
-        gateways, lines = Gateways(1), []
-        gateways.network.run(1)
-        client = gateways.client(1)
-        client._kv.links.log.report = lambda _, news: lines.append(news)
-        gateways.run(warn_unless_evicting(client))
-        (line,) = lines
-        self.assertIn("evicts nothing", line)
+class SessionEngineTests(DjangoCase):
+    def errors(self, engine, backend=BACKEND):
+        ours = {"INSTALLED_APPS": ["kvtwist.django"], "CACHES": {"default": {"BACKEND": backend}}}
+        with override_settings(SESSION_ENGINE=engine, **ours):
+            return [each.id for each in run_checks(tags=["caches"])]
 
-
-class CertificateTests(WarningTests):
-    """The same, for a client that may use only its cache's keys."""
-
-    def start_cluster(self):
-        self.cluster = DurableCluster(self.size, self.partitions)
-        self.cluster.limits = LIMITS
-        self.cluster.certificates = certificates = Certificates()
-        self.cluster.found()
-        principal = Principal(Kind.CLIENT, "shop", (), (b"kvtwist-evictable:django:",))
-        self.client = self.cluster.client(cert=certificates.file(principal))
+    def test_sessions_in_this_cache_are_refused(self):
+        for name in ("cache", "cached_db"):
+            engine = f"django.contrib.sessions.backends.{name}"
+            self.assertEqual(self.errors(engine), ["kvtwist.E100"])
+            self.assertEqual(
+                self.errors(engine, "django.core.cache.backends.locmem.LocMemCache"), []
+            )
+        for engine in ("django.contrib.sessions.backends.db", "kvtwist.django.sessions"):
+            self.assertEqual(self.errors(engine), [])

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.eviction import EVICTABLE_PREFIX, SMALL_BYTES, Inventory, Sizes
 from tests.wire.properties import examples
 
-SIZES = Sizes(share_bytes=4000, record_bytes=64, memory_bytes=1200)
+SIZES = Sizes(share_bytes=4000, record_bytes=64, memory_bytes=1200, memory_part=0.125)
 CHANGES = st.lists(st.tuples(st.integers(0, 24), st.sampled_from([None, 0, 200, 300, 900])))
 
 
@@ -48,7 +48,8 @@ class InventoryTests(SynchronousTestCase):
     @examples(200)
     @given(CHANGES, CHANGES)
     def test_no_victim_is_newer_than_a_large_value_that_stays(self, before, after):
-        (model := Model()).change(before)
+        (model := Model()).scan()  # a first scan spares the older half
+        model.change(before)
         model.scan()
         model.change(after)
         victims = dict(model.inventory.take_victims(0, 99, lambda _: False))

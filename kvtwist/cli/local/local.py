@@ -235,7 +235,7 @@ def run_local(
     page_port: int,
     proxies: Mapping[Proxy, int],
     groups: str | None = None,
-    evictable_bytes_max: int = 0,
+    evictable_bytes_max: int | None = None,
     in_memory: bool = False,
     is_fresh: bool = False,
     verbose: bool = False,
@@ -269,7 +269,8 @@ def run_local(
         delete_old_data()
     options = [f"--{name}={number}" for name, number in settings.items()]
     options += [f"--groups={groups}"] if groups else []
-    options += [f"--evictable-bytes-max={evictable_bytes_max}"] if evictable_bytes_max else []
+    if evictable_bytes_max is not None:
+        options.append(f"--evictable-bytes-max={evictable_bytes_max}")
     options += ["--memory"] if in_memory else []
 
     async def work(reactor: Any) -> int:

@@ -1,4 +1,4 @@
-"""A node without ``--evictable-bytes-max``, to which evictable keys are ordinary ones."""
+"""A node with ``--evictable-bytes-max=0``, to which evictable keys are ordinary ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Unbounded:
         history.on_evictable = self._note
 
     def _note(self, number: int, version: int, key: bytes, value_bytes: int | None) -> None:
-        self._has_seen_keys = True
+        self._has_seen_keys |= value_bytes is not None
 
     def stop(self) -> None:
         """Nothing runs."""

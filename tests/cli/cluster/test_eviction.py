@@ -11,6 +11,7 @@ from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer
 from kvtwist.core.address import Address
 from kvtwist.core.eviction import EVICTABLE_PREFIX
+from kvtwist.core.words import size
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.limits import Limits
 from kvtwist.service import Node, NodeConfig
@@ -55,16 +56,16 @@ class MemberTests(StatusCase):
         self.start(BOUND)
         self.assertNotIn("evict", self.status())
         self.assertIsNone(self.status(True))
-        for number in range(5):  # a share holds three
+        for number in range(15):  # the bound holds thirteen
             self.put(b"{tag}%d" % number, 300_000)
         found = self.status(True)
-        evicted = 5 - self.network.result_of(self.client.count(EVICTABLE_PREFIX))
+        evicted = 15 - self.network.result_of(self.client.count(EVICTABLE_PREFIX))
         self.assertGreaterEqual(evicted, 2)
-        self.assertEqual(found["size_bytes"] // 300_000, 5 - evicted)
+        self.assertEqual(found["size_bytes"] // 300_000, 15 - evicted)
         self.assertEqual((found["bytes_max"], found["evicted_keys"]), (BOUND, evicted))
         self.assertEqual((found["not_evicting"], found["notes"]), ([], []))
-        used = found["size_bytes"] // 1000
-        self.assertIn(f"\nevictable keys: {used} KB of 4 MB, {evicted} evicted\n", self.status())
+        used = size(found["size_bytes"])
+        self.assertIn(f"\nevictable keys: {used} of 4 MB, {evicted} evicted\n", self.status())
         self.assertEqual(
             self.metrics(),
             {

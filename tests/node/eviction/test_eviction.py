@@ -1,11 +1,14 @@
 """Simulated clusters whose evictable keys outgrow their bound."""
 
+from collections import OrderedDict
 from dataclasses import replace
+from random import Random
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Put
+from kvtwist.client import Get, Put
+from kvtwist.core.eviction import Survey
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import ConfigurationError, NotLeader, Overloaded
 from kvtwist.node.eviction import durable, evictor
@@ -16,6 +19,7 @@ from tests.durable import DurableCase, DurableCluster, replicas_of
 from tests.inside import partitions_of
 
 PREFIX = "kvtwist-evictable:"
+MARKABLE, MARK = "django:cache:", b"\0kvtwist-evictable"
 BOUND = 400_000
 PAGE = bytes(2000)
 TAGS = [*{partition_of(b"%d" % n, 4): f"{{{n}}}" for n in range(50)}.values()]
@@ -78,6 +82,59 @@ class Scenes:
         machines = [each.machine for each in replicas_of(node).partitions.values()]
         return sum(each.data_bytes + self.record_bytes * each.key_count for each in machines)
 
+    def list_few_keys(self):
+        self.patch(evictor, "MEMORY_BYTES", 4 * 4000)
+        self.patch(evictor, "MEMORY_PART", 0)
+
+    def test_only_marked_values_go(self):
+        kept = {f"{MARKABLE}unmarked": PAGE, f"{MARKABLE}middle": MARK + PAGE}
+        kept |= dict.fromkeys([*OTHERS, MARKABLE[:-1], f"x{MARKABLE}"], PAGE + MARK)
+        self.result(self.client.put(f"{MARKABLE}unmarked", PAGE + MARK))
+        self.result(self.client.put_many(kept))
+        self.write(8, 600, lambda key: self.client.put(MARKABLE + key, PAGE + MARK))
+        self.cluster.run(1)
+        self.assertTrue(all(self.result(self.client.get_many(kept)).values()))
+        self.assertTrue(
+            0.9 * BOUND
+            < (2050 + self.record_bytes) * self.result(self.client.count(f"{MARKABLE}p"))
+            < 1.1 * BOUND
+        )
+
+    def assert_reads_protect(self):
+        reads = {
+            "get": self.cache.get,
+            "recent": lambda key: self.cache.get(key, consistency="recent"),
+            "many": lambda key: self.cache.get_many([key, "absent"]),
+            "batch": lambda key: self.cache.batch(Get(key)),
+            "touch": lambda key: self.cache.touch(key, 1000),
+        }
+        self.result(self.cache.put_many(dict.fromkeys([*reads, "unread"], PAGE)))
+        for turn in range(12):
+            self.write(4, 48, name=f"crawl{turn}-")
+            for key, read in reads.items():
+                self.result(read(key))
+        self.assertEqual({key for key in self.keys() if "crawl" not in key}, {*reads})
+
+    def test_reads_protect_an_entry(self):
+        self.assert_reads_protect()
+
+    def test_reads_protect_an_entry_beyond_the_memory_of_the_list(self):
+        self.list_few_keys()
+        self.assert_reads_protect()
+
+    def test_one_hash_tag_may_use_the_shares_of_its_leader(self):
+        leaders = self.result(self.client.topology()).leaders
+        leader = max(leaders, key=leaders.count)
+        tag = next(each for each in TAGS if leaders[partition_of(each.encode(), 4)] == leader)
+        pool_bytes = BOUND * leaders.count(leader) // self.partitions
+        self.write(8, 400, lambda key: self.cache.put(tag + key, PAGE))
+        self.cluster.run(1)
+        self.assertTrue(0.9 * pool_bytes < self.cached_bytes() <= pool_bytes > BOUND // 4)
+        self.write(8, 400, name="later")  # the other partitions get their shares back
+        self.cluster.run(1)
+        self.assertTrue(0.9 * BOUND < self.cached_bytes() <= BOUND)
+        self.assertLessEqual(keys_of("later", range(250, 400)), {*self.keys()})
+
     def test_the_oldest_writes_go_and_no_other_key(self):
         self.result(self.client.put_many(dict.fromkeys(OTHERS, PAGE)))
         self.result(self.cache.put("lock", "small"))
@@ -111,7 +168,7 @@ class Scenes:
         self.assertTrue(0.9 * BOUND < self.cached_bytes() <= BOUND)
 
     def test_keys_beyond_the_memory_of_the_list(self):
-        self.patch(evictor, "MEMORY_BYTES", 4 * 4000)
+        self.list_few_keys()
         for _ in range(6):  # a leader cannot tell these overwrites from new keys
             self.write(8, 100)
         self.assertEqual(len(self.keys()), 100)
@@ -156,6 +213,27 @@ class DiskTests(Scenes, DurableCase):
             self.cluster.go_cold(number)
         self.assertLess(self.write(32, 600, name="later"), 1.25 * BOUND)
         self.assertFalse([key for key in self.keys() if key.startswith("page")])
+
+    def assert_a_new_leader_keeps_what_is_read(self):
+        hot = keys_of("hot", range(12))
+        self.result(self.cache.put_many(dict.fromkeys(hot, PAGE)))
+        for turn in range(6):
+            self.write(4, 48, name=f"crawl{turn}-")
+            self.result(self.cache.get_many(hot))
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+            self.cluster.start_node(number, groups=self.groups)
+        self.cluster.run(5)
+        self.write(4, 60, name="later")
+        self.assertGreater(self.total("evicted_keys"), 30)
+        self.assertLessEqual(hot, {*self.keys()})
+
+    def test_a_new_leader_keeps_what_is_read(self):
+        self.assert_a_new_leader_keeps_what_is_read()
+
+    def test_a_new_leader_keeps_what_is_read_beyond_the_memory_of_the_list(self):
+        self.list_few_keys()
+        self.assert_a_new_leader_keeps_what_is_read()
 
     def test_values_over_the_share_take_turns(self):
         self.client = self.cluster.client(timeout_seconds=60)
@@ -225,11 +303,12 @@ class FailingScanTests(DurableCase):
     def test_a_scan_that_fails_at_once_is_repeated_only_later(self):
         """As at a node that leads, but is still starting. Only its reactor can end that state."""
 
-        def when_saved(*arguments):
-            scans.append(None)
-            if len(scans) < 3:
-                raise NotLeader("the node is starting")
-            return real(*arguments)
+        def when_saved(replicas, number):
+            if number == partition_of(f"{PREFIX}key".encode(), self.partitions):
+                scans.append(None)
+                if len(scans) < 3:
+                    raise NotLeader("the node is starting")
+            return real(replicas, number)
 
         scans, real = [], durable._Replicas.when_saved
         self.patch(durable._Replicas, "when_saved", when_saved)
@@ -252,18 +331,67 @@ class OptionTests(SynchronousTestCase):
         self.assertRaises(ConfigurationError, cluster.start)
 
 
-class DefaultTests(DurableCase):
-    def test_nothing_is_evicted(self):
-        """A program may have chosen the prefix for keys that must stay."""
-        cluster = MemoryCluster(1, Limits(data_bytes_max=BOUND), self.partitions)
+class DefaultTests(SynchronousTestCase):
+    def bound(self, cluster):
         cluster.found()
+        status = cluster.network.result_of(cluster.client().status(cluster.addresses[0]))
+        return status["evictable_bytes_max"]
+
+    def test_with_a_disk(self):
+        for capacity_bytes, bound in ((100 << 30, 256 << 20), (80 << 20, 10 << 20)):
+            cluster = DurableCluster(1, 4)
+            cluster.disks[1].capacity_bytes = capacity_bytes
+            self.assertEqual(self.bound(cluster), bound)
+
+    def test_in_memory(self):
+        for data_bytes_max, bound in ((4 << 30, 256 << 20), (BOUND, BOUND // 4)):
+            self.assertEqual(
+                self.bound(MemoryCluster(1, Limits(data_bytes_max=data_bytes_max))), bound
+            )
+
+    def test_zero_evicts_nothing(self):
+        cluster = MemoryCluster(1, Limits(data_bytes_max=BOUND, evictable_bytes_max=0), 4)
+        self.assertIsNone(self.bound(cluster))
         client, keys = cluster.client(), keys_of(PREFIX, range(150))
         cluster.network.result_of(client.put_many(dict.fromkeys(keys, PAGE)))
         cluster.network.run(5)
         self.assertEqual(cluster.network.result_of(client.count(PREFIX)), len(keys))
 
-    def test_a_node_with_a_disk_has_no_bound(self):
-        self.result(self.client.put(f"{PREFIX}key", PAGE))
-        status = self.result(self.client.status(self.cluster.addresses[0]))
-        self.assertIsNone(status["evictable_bytes_max"])
-        self.assertTrue(status["has_seen_evictable_keys"])
+
+class CostTests(SynchronousTestCase):
+    """One node in memory, with entries of 300 bytes."""
+
+    def start(self, bound):
+        cluster = MemoryCluster(1, Limits(evictable_bytes_max=bound), 4)
+        cluster.found()
+        self.cache, self.result = cluster.client().with_prefix(PREFIX), cluster.network.result_of
+
+    def test_the_hit_rate_is_near_that_of_exact_lru(self):
+        capacity, exact, hits, exact_hits = 400, OrderedDict(), 0, 0
+        self.start(capacity * (len(PREFIX) + 4 + 300 + 256))
+        weights = [rank**-0.9 for rank in range(1, 5001)]
+        for rank in Random(1).choices(range(5000), weights, k=8000):
+            if self.result(self.cache.get(f"{rank:04}")):
+                hits += 1
+            else:
+                self.result(self.cache.put(f"{rank:04}", bytes(300)))
+            exact_hits += exact.pop(rank, False)
+            exact[rank] = True
+            if len(exact) > capacity:
+                exact.popitem(last=False)
+        self.assertGreater(hits / exact_hits, 0.97)
+
+    def test_a_write_to_a_larger_cache_scans_no_more(self):
+        self.patch(evictor, "MEMORY_BYTES", 4 * 8000)
+        scanned, add = [], Survey.add
+        self.patch(Survey, "add", lambda survey, page: (scanned.extend(page), add(survey, page)))
+        costs = []
+        for count in (500, 5000):
+            self.start(count * 580)
+            for start in range(0, 2 * count, 50):
+                if start == count:
+                    scanned.clear()
+                values = dict.fromkeys(map(str, range(start, start + 50)), bytes(300))
+                self.result(self.cache.put_many(values))
+            costs.append(len(scanned) / count)
+        self.assertTrue(0 < costs[1] < 1.5 * costs[0], costs)

@@ -403,16 +403,18 @@ class OptionTests(SynchronousTestCase):
         usage = " ".join(tap.Options().getUsage(width=10_000).split())
         for each in fields(Limits):
             meaning = each.metadata["meaning"]
-            self.assertTrue(meaning.endswith("."), each.name)
+            if each.default is not None:
+                meaning += f" [default: {each.default}]"
+            self.assertIn(". [default: ", meaning, each.name)
             option = f"--{each.name.replace('_', '-')}="
-            self.assertIn(f"{option} {meaning} [default: {each.default}]", usage)
+            self.assertIn(f"{option} {meaning}", usage)
 
     def test_impossible_values(self) -> None:
         """A node with impossible limits does not start."""
         lines: list[str] = []
         self.patch(exits, "complain", lambda _, line: lines.append(line))
         for each in fields(Limits):
-            bad = ["-1", "x", "1.5", "", "1_", *([] if each.default == 0 else ["0"])]
+            bad = ["-1", "x", "1.5", "", "1_", *(["0"] if each.default else [])]
             for text in bad:
                 option = f"--{each.name.replace('_', '-')}={text}"
                 ended = self.assertRaises(SystemExit, self.options, option)

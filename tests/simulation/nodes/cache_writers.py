@@ -19,7 +19,11 @@ from tests.simulation.nodes.keys import one_in_each
 
 PREFIX = b"kvtwist-evictable:"
 """It is not imported, so that a wrong prefix in the nodes cannot change the checks."""
+MARKABLE, MARK = b"django:cache:", b"\0kvtwist-evictable"
 NEAR_MISSES = (
+    b"django:cache:unmarked",
+    b"django:cache",
+    b"django:cache;x",
     b"kvtwist-evictable",
     b"kvtwist-evictable;x",
     b"kvtwist-evictable9",
@@ -28,8 +32,6 @@ NEAR_MISSES = (
     b"x:kvtwist-evictable:y",
     b"{kvtwist-evictable:}x",
 )
-KEPT_VALUE = b"kept" * 75
-"""It is too large to be spared as a small value."""
 KEYS_PER_PARTITION = 30
 """Together they are several times as large as its share."""
 HOT_KEYS = 6
@@ -38,6 +40,11 @@ LANES = 2
 THINK_SECONDS = 0.2
 OVERSHOOT_MAX = 1.25
 KEPT = "only_evictable_keys_are_evicted"
+
+
+def kept_value(key):
+    """It is too large to be spared as a small value, and has the mark where that means nothing."""
+    return b"kept" * 75 + (b"" if key.startswith(MARKABLE) else MARK)
 
 
 class CacheWriters:
@@ -63,13 +70,17 @@ class CacheWriters:
         self._kept_keys = [*NEAR_MISSES, *one_in_each(plan.partitions, b"kvtwist-evictable-")]
         self._kept_written = []
         self._refilled_bytes = None  # by partition
+        self._sizes = {}  # by partition, in the end
         self.is_resting = False
         self.open_count = 0
         self.counts = Counter()
 
     def start(self):
         self._host = self._network.boot("10.0.22.1")
-        keys = [PREFIX + b"%d" % at for at in range(KEYS_PER_PARTITION * self._plan.partitions)]
+        keys = [
+            (PREFIX if at % 4 < 2 else MARKABLE) + b"%d" % at
+            for at in range(KEYS_PER_PARTITION * self._plan.partitions)
+        ]
         for lane in range(LANES):
             running = self._run(keys[lane::LANES], self._kept_keys[lane::LANES])
             Deferred.fromCoroutine(running).addErrback(self._history.is_bug)
@@ -90,12 +101,18 @@ class CacheWriters:
         for key in self._kept_written:
             if partition_of(key, self._plan.partitions) == partition.number and key not in records:
                 self._wrong(KEPT, f"{where} has lost {key!r}")
-        cached = {key: record[0] for key, record in records.items() if key.startswith(PREFIX)}
+        cached = {
+            key: record[0]
+            for key, record in records.items()
+            if key.startswith((PREFIX, MARKABLE)) and key not in NEAR_MISSES
+        }
         for key, value in cached.items():
             self._must_be_possible(key, bytes(value))
         size_bytes = sum(len(key) + len(value) + RECORD_BYTES for key, value in cached.items())
-        if size_bytes > OVERSHOOT_MAX * self._plan.cache_share_bytes:
-            what = f"{where} has {size_bytes} bytes, and a share of {self._plan.cache_share_bytes}"
+        self._sizes[partition.number] = size_bytes
+        bound = self._plan.cache_share_bytes * self._plan.partitions  # a leader pools its shares
+        if sum(self._sizes.values()) > OVERSHOOT_MAX * bound:
+            what = f"the partitions have {self._sizes} bytes, and a bound of {bound}"
             self._wrong("cache_is_bounded", what)
         self.counts["sizes checked"] += 1
 
@@ -109,7 +126,7 @@ class CacheWriters:
             try:
                 for key in kept_keys:
                     if key not in self._kept_written:
-                        await client.put(key, KEPT_VALUE)
+                        await client.put(key, kept_value(key))
                         self._kept_written.append(key)
                 some = keys[:HOT_KEYS] if random.random() < 0.5 else keys
                 await self._write(client, some, random.choice(kept_keys))
@@ -134,7 +151,7 @@ class CacheWriters:
             size_bytes = random.randrange(257)
         else:
             size_bytes = random.randrange(257, share_bytes // 3)
-        return (b"%d" % next(self._numbers)).ljust(size_bytes, b".")
+        return (b"%d" % next(self._numbers)).ljust(size_bytes - len(MARK), b".") + MARK
 
     async def _write(self, client, keys, kept_key):
         random = self._random
@@ -149,7 +166,7 @@ class CacheWriters:
                 await client.put_many(values, ttl_seconds=ttl_seconds)
             else:
                 puts = [Put(key, value, ttl_seconds) for key, value in values.items()]
-                await client.transaction(*puts, Put(kept_key, KEPT_VALUE))
+                await client.transaction(*puts, Put(kept_key, kept_value(kept_key)))
         except KvtwistError as error:
             errors = error.errors if isinstance(error, ManyFailed) else dict.fromkeys(values, error)
             self._note(kind, values, errors)
