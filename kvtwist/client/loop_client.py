@@ -108,7 +108,12 @@ class LoopClient:
         root, active = self._origin or self, redirects.active
         if active is not None and (root._last_redirect or root._is_redirected_by(active)):
             root._last_redirect = active
+        elif root._last_redirect is None:
+            root._last_redirect = root._redirect_of_django()
         return root._last_redirect
+
+    def _redirect_of_django(self) -> redirects.Redirect | None:
+        return redirects.in_django_tests(self._peers)
 
     def _is_redirected_by(self, redirect: redirects.Redirect) -> bool:
         return not redirect.replaced.isdisjoint(self._peers)

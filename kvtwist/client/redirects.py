@@ -1,13 +1,16 @@
 """Sends an application's clients to the nodes of `kvtwist.testing.temporary_cluster`.
 
 That module sets `active`, and `VARIABLE` for subprocesses. Outside of tests both are unset.
+Under Django's test runners, the first client that needs those nodes has them started.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 from collections import deque
 from collections.abc import Iterable
+from importlib import import_module
 from typing import Final, NamedTuple
 
 from kvtwist.core.address import Address, parse_addresses
@@ -58,7 +61,23 @@ client before the plugin is loaded."""
 def redirect_of(peers: Iterable[Address]) -> Redirect | None:
     """Return the redirect that applies now to a client of *peers*."""
     redirect = active
-    return None if redirect is None or redirect.replaced.isdisjoint(peers) else redirect
+    if redirect is None or redirect.replaced.isdisjoint(peers):
+        return in_django_tests(peers)
+    return redirect
+
+
+def in_django_tests(peers: Iterable[Address] | None) -> Redirect | None:
+    """Return `kvtwist.testing.django_cluster.redirect_for` while Django's tests run.
+
+    Django's runners and pytest-django call ``setup_test_environment`` in each process. Its public
+    trace, ``mail.outbox``, also appears in a server with the ``locmem`` mail backend.
+    """
+    utils = sys.modules.get("django.test.utils")
+    if is_suspended or not utils or not hasattr(getattr(utils, "_TestState", None), "saved_data"):
+        return None
+    # By name, because no program but a test may depend on that layer.
+    found: Redirect | None = import_module("kvtwist.testing.django_cluster").redirect_for(peers)
+    return found
 
 
 def note_dialed(peers: tuple[Address, ...]) -> None:

@@ -14,10 +14,9 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.blocking import Client
+from kvtwist.client import redirects
 from kvtwist.client.client import PEERS_VARIABLE
-from kvtwist.client.client import Client as TwistedClient
 from kvtwist.client.redirects import Redirect
-from kvtwist.django.unredirected_tests import is_test_cluster_required, warn_or_refuse
 from kvtwist.errors import ConfigurationError
 
 OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id", "on_call")
@@ -26,16 +25,14 @@ _clients: dict[str, Client] = {}
 
 
 class _BackendClient(Client):
-    """A client that uses the cluster of the pytest fixtures, whichever the settings name."""
+    """A client that uses the temporary cluster of tests, whichever the settings name."""
 
     def _is_redirected_by(self, redirect: Redirect) -> bool:
         # Settings that name the test cluster come from a test that applies its prefix itself.
         return super()._is_redirected_by(redirect) or {*self._peers}.isdisjoint(redirect.peers)
 
-    def _connected(self, redirect: Redirect | None) -> TwistedClient:
-        if redirect is None:
-            warn_or_refuse()
-        return super()._connected(redirect)
+    def _redirect_of_django(self) -> Redirect | None:
+        return None if redirects.active else redirects.in_django_tests(None)
 
 
 def site_prefix() -> str:
@@ -56,6 +53,8 @@ def shared_client(**overrides: Any) -> Client:
 
     :raises ImproperlyConfigured: when an option is unknown or invalid.
     """
+    if redirects.active is None:
+        redirects.in_django_tests(None)  # it sets the variable, so tests need no addresses
     defaults = {"peers": os.environ.get(PEERS_VARIABLE)}
     setting = getattr(settings, "KVTWIST", {})
     if not isinstance(setting, Mapping):
@@ -65,7 +64,6 @@ def shared_client(**overrides: Any) -> Client:
     options = {**defaults, **setting, **overrides}
     name = repr(sorted({**options, "on_call": id(options.get("on_call"))}.items()))
     if name not in _clients:
-        is_test_cluster_required()  # a bad value must not wait for the run that it should stop
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(
                 f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from itertools import count
 from math import ceil
@@ -22,17 +22,13 @@ from typing import Any
 from unittest import TestCase, TestSuite
 from unittest.mock import patch
 
-from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
 from django.test.runner import DiscoverRunner
-from django.utils.module_loading import import_string
 
 from kvtwist.blocking import Client
 from kvtwist.client import redirects
-from kvtwist.client.client import peer_addresses
-from kvtwist.core.address import Address
-from kvtwist.django.cache import KvtwistCache
-from kvtwist.errors import ConfigurationError
+from kvtwist.testing.django_cluster import NO_REDIRECT, addresses_in_settings, is_turned_off
 from kvtwist.testing.temporary_cluster import START_SECONDS, TemporaryCluster
 
 __all__ = ["KvtwistRunner"]
@@ -148,7 +144,13 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
             raise CommandError(f"{option} is a positive number, not {seconds!r}")
         if type(nodes := self.kvtwist_nodes) is not int or nodes not in (1, 3):
             raise CommandError(f"the runner's attribute kvtwist_nodes is 1 or 3, not {nodes!r}")
-        cluster = TemporaryCluster(self._real_addresses(), seconds, option, nodes)
+        try:
+            if is_turned_off():
+                raise CommandError(f"KvtwistRunner contradicts {NO_REDIRECT}: remove one of them")
+            real = addresses_in_settings(self.kvtwist_redirect)
+        except ImproperlyConfigured as error:
+            raise CommandError(str(error)) from None
+        cluster = TemporaryCluster(real, seconds, option, nodes)
         with closing(cluster):
             try:
                 cluster.redirect_whole_run()
@@ -161,22 +163,3 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
                     logging.WARNING,
                 )
             return super().run_tests(*arguments, **keywords)
-
-    def _real_addresses(self) -> set[Address]:
-        named = (self.kvtwist_redirect, *_peers_in_settings())
-        try:
-            return {address for peers in named if peers for address in peer_addresses(peers)}
-        except (ConfigurationError, TypeError) as error:
-            raise CommandError(f"kvtwist_redirect, KVTWIST or CACHES: {error}") from None
-
-
-def _peers_in_settings() -> Iterator[Any]:
-    if isinstance(options := getattr(settings, "KVTWIST", None), Mapping):
-        yield options.get("peers")
-    for cache in settings.CACHES.values():
-        try:
-            backend = import_string(cache["BACKEND"])
-        except ImportError, KeyError:
-            continue  # Django reports that
-        if isinstance(backend, type) and issubclass(backend, KvtwistCache):
-            yield cache.get("LOCATION") or cache.get("OPTIONS", {}).get("peers")

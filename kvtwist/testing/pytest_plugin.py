@@ -14,6 +14,7 @@ import sys
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from typing import Any, Literal
 from warnings import WarningMessage
@@ -113,6 +114,10 @@ class _Session:
         self.reached_by_workers: set[str] = set()
         self.changed_variables: list[tuple[str, str | None, str | None]] = []
         config.add_cleanup(self.cluster.close)
+        config.add_cleanup(
+            partial(setattr, TemporaryCluster, "of_plugin", TemporaryCluster.of_plugin)
+        )
+        TemporaryCluster.of_plugin = self.cluster
         if self.is_off and redirects.active is None:
             # Django's backends must see the option in fixtures of a class or a session too.
             whole_run = ExitStack()

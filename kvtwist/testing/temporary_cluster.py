@@ -16,7 +16,7 @@ import threading
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
-from typing import Final
+from typing import ClassVar, Final
 
 from kvtwist.client import redirects
 from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE, peer_addresses
@@ -63,7 +63,7 @@ class _AfterExitHandlers:
             _finished_runs.close()
 
 
-_finished_runs = ExitStack()
+_finished_runs, _until_exit = ExitStack(), ExitStack()
 _before_exit = getattr(threading, "_register_atexit", atexit.register)
 """Calls a function before Python waits for the remaining threads, and runs its exit handlers."""
 
@@ -82,7 +82,11 @@ class TemporaryCluster:
 
     :param replaced: the addresses to redirect, besides those of ``KVTWIST_PEERS``.
     :param option: how the user sets *start_seconds*.
+
+    :cvar of_plugin: that of the running pytest plugin, which Django's tests then use too.
     """
+
+    of_plugin: ClassVar[TemporaryCluster | None] = None
 
     def __init__(
         self, replaced: Iterable[Address], start_seconds: float, option: str, nodes: int = 3
@@ -92,7 +96,7 @@ class TemporaryCluster:
         self._nodes = nodes
         self._exported = _exported_variables()
         self._outer_nodes = {*inherited.peers} if inherited else set()
-        self._replaced = {*_exported_peers(), *replaced, *(inherited.replaced if inherited else ())}
+        self._replaced = {*exported_peers(), *replaced, *(inherited.replaced if inherited else ())}
         self._is_always_redirected = False
         self._cleanups = ExitStack()
 
@@ -111,8 +115,17 @@ class TemporaryCluster:
         start_nodes(processes, range(1, self._nodes + 1), line, *self._start)
         return processes
 
-    def redirect_whole_run(self) -> None:
+    def redirect_until_exit(self) -> None:
+        """Start the nodes, and redirect clients for the rest of this process."""
+        redirection = self.redirected(_OUTSIDE_PREFIX)
+        try:
+            _until_exit.enter_context(redirection)
+        finally:
+            self.close()
+
+    def redirect_whole_run(self, also_replaced: Iterable[Address] = ()) -> None:
         """Start the nodes, and redirect clients outside of tests too."""
+        self._replaced.update(also_replaced)
         self._is_always_redirected = True
         self._cleanups.enter_context(self.redirected(_OUTSIDE_PREFIX))
         self._cleanups.callback(_before_exit, self._redirect_again)
@@ -130,7 +143,7 @@ class TemporaryCluster:
         # This unused address tells clients that read our variable from those that were given
         # `RealCluster.peers`, which apply the prefix themselves.
         marker = parse_address(f"127.0.0.2:{peers[0].port}")
-        self._replaced |= _exported_peers() - {*peers}  # an import may have loaded a .env file
+        self._replaced |= exported_peers() - {*peers}  # an import may have loaded a .env file
         redirect = redirects.Redirect(frozenset({*self._replaced, marker}), peers, prefix.encode())
         values = {
             redirects.VARIABLE: redirect.as_text(),
@@ -193,7 +206,7 @@ def _exported_variables() -> dict[str, str | None]:
     return values
 
 
-def _exported_peers() -> set[Address]:
+def exported_peers() -> set[Address]:
     try:
         return {*peer_addresses(None)}
     except ConfigurationError:

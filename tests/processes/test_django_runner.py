@@ -28,7 +28,6 @@ CACHES = {"default": {"BACKEND": "kvtwist.django.cache.KvtwistCache"}}
 SESSION_ENGINE = "kvtwist.django.sessions"
 KVTWIST = {"peers": os.environ.get("IN_SETTINGS"), "timeout_seconds": 20}
 TEST_RUNNER = os.environ.get("RUNNER", "kvtwist.testing.django_runner.KvtwistRunner")
-KVTWIST_REQUIRE_TEST_CLUSTER = True
 """
 STORE = """
 import atexit, os

@@ -1,4 +1,4 @@
-"""Test runs that ignore ``TEST_RUNNER``, as those of editors and of pytest-django do."""
+"""Test runs without `KvtwistRunner`. `assert_ends` checks that the real cluster is untouched."""
 
 import multiprocessing
 import sys
@@ -6,11 +6,7 @@ from importlib.util import find_spec
 
 import django
 
-from tests.processes.test_django_runner import OWN_RUNNER, ProjectCase
-
-REPLACED = "--testrunner=django.test.runner.DiscoverRunner"
-WARNING = "kvtwist is using the real cluster"
-REFUSAL = "ImproperlyConfigured: KVTWIST_REQUIRE_TEST_CLUSTER forbids using the real cluster"
+from tests.processes.test_django_runner import ProjectCase
 
 SETTINGS = """
 import json, os
@@ -21,38 +17,28 @@ CACHES["ignoring"] = CACHES["default"] | {"OPTIONS": {"IGNORE_EXCEPTIONS": True}
 SESSION_ENGINE = "kvtwist.django.sessions"
 TASKS = {"default": {"BACKEND": "kvtwist.django.tasks.KvtwistBackend"}}
 KVTWIST = {"timeout_seconds": 20}
-TEST_RUNNER = os.environ.get("RUNNER", "kvtwist.testing.django_runner.KvtwistRunner")
-if "REQUIRE" in os.environ:
-    KVTWIST_REQUIRE_TEST_CLUSTER = json.loads(os.environ["REQUIRE"])
+if "OFF" in os.environ:
+    KVTWIST_NO_REDIRECT = json.loads(os.environ["OFF"])
+if "NAMED" in os.environ:
+    KVTWIST["peers"] = os.environ.pop("KVTWIST_PEERS", None) or os.environ["NAMED"]
 """
 STORE = """
 import os
+from django.conf import settings
 from django.core.cache import caches
+from kvtwist.blocking import Client
 
-cache = caches["default"]
+cache, kv = caches["default"], Client(**settings.KVTWIST)
 if "EARLY" in os.environ:
     cache.get("early")
+    kv.get("early")
 """
 CLEARING = """
-from django.test import SimpleTestCase
-from store import cache
-
-class First(SimpleTestCase):
-    @classmethod
-    def setUpClass(cls):
-        cache.get("a")
-
-    def test(self):
-        cache.clear()
-
-class Second(First):
-    pass
-"""
-REFUSED = """
+from threading import Thread
 import django
 from django.core.cache import caches
-from django.core.exceptions import ImproperlyConfigured
 from django.test import SimpleTestCase
+from store import cache, kv
 
 if django.VERSION >= (6,):
     from django.tasks import task
@@ -63,43 +49,41 @@ if django.VERSION >= (6,):
 
 class First(SimpleTestCase):
     def test(self):
-        cache = caches["ignoring"]
-        calls = [cache.clear, lambda: cache.get("a"), lambda: cache.set("a", 1)]
-        calls += [lambda: cache.get_or_set("a", 1), lambda: self.client.session]
-        for call in calls + ([mail.enqueue] if django.VERSION >= (6,) else []):
-            with self.assertRaisesRegex(ImproperlyConfigured, "TEST_RUNNER.*pytest plugin"):
-                call()
+        (first_use := Thread(target=cache.clear)).start()
+        first_use.join()
+        self.assertIsNone(kv.get("django:cache::real"))
+        kv.put("own", "")
+        caches["ignoring"].set("a", 1)
+        self.assertEqual(cache.get("a"), 1)
+        self.client.session
+        if django.VERSION >= (6,):
+            mail.enqueue()
 
 class Second(First):
-    pass
+    def test(self):
+        cache.set("b", 1)
+        kv.put("own", "")
 """
-CIRCULAR = """
+MARKED = """
+import pytest
+from store import cache, kv
+
+def test_first():
+    kv.put("own", "")
+
+@pytest.mark.kvtwist_no_redirect
+def test_on_purpose():
+    assert kv.get("django:cache::real") is not None
+"""
+BROKEN = """
+from kvtwist.testing import processes
+processes.TWISTD = ("false",)
 from django.core.cache import cache
-from kvtwist.testing.django_runner import KvtwistRunner
+from django.test import SimpleTestCase
 
-cache.get("a")
-from clearing import First
-
-class Runner(KvtwistRunner):
-    pass
-"""
-SILENCING = """
-import logging
-from django.test.runner import DiscoverRunner
-
-logging.disable()
-
-class Runner(DiscoverRunner):
-    pass
-"""
-LOGGING = """
-import logging
-from store import cache
-
-def test(caplog):
-    cache.get("a")
-    logging.getLogger("shop").warning("sold out")
-    assert caplog.messages == ["sold out"]
+class First(SimpleTestCase):
+    def test(self):
+        cache.clear()
 """
 SERVER = """
 import sys, django.test
@@ -113,8 +97,8 @@ print("entry:", cache.get("a"), "kvtwist.testing" in sys.modules)
 class UnredirectedTests(ProjectCase):
     def setUp(self):
         super().setUp()
-        files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING, "refused": REFUSED}
-        for name, text in (files | {"circular": CIRCULAR}).items():
+        files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING}
+        for name, text in (files | {"marked": MARKED, "broken": BROKEN}).items():
             (self.processes.directory / f"{name}.py").write_text(text)
 
     def python(self, *arguments, **variables):
@@ -128,81 +112,47 @@ class UnredirectedTests(ProjectCase):
     def pytest(self, *arguments, **variables):
         if find_spec("pytest_django") is None:
             self.skipTest("needs pytest-django")
-        options = ("-p", "pytest_django.plugin", "-o", "log_cli=true", "clearing.py", *arguments)
+        options = ("-p", "pytest_django.plugin", "-o", "log_cli=true", *arguments)
         return self.python("-m", "pytest", *options, PYTEST_DISABLE_PLUGIN_AUTOLOAD=1, **variables)
 
-    def assert_clears(self, program, warnings):
+    def assert_clears(self, program):
         self.assertTrue(program.ends_within(120))
         self.assertEqual(program.status, 0, program.output)
-        self.assertEqual(program.output.count(WARNING), warnings, program.output)
-        self.assertEqual([*self.kv.scan()], [])
-        self.kv.put("django:cache::real", "")
+        self.assertIsNone(self.kv.get("django:cache::real"))
 
-    def test_one_warning_which_is_no_error(self):
-        program = self.python("-W", "error", "manage.py", "test", "clearing", REPLACED)
-        self.assert_clears(program, warnings=1)
-        self.assertRegex(program.output, "TEST_RUNNER.*pytest plugin.*REQUIRE_TEST_CLUSTER")
+    def test_each_backend_and_own_clients(self):
+        self.assert_ends(self.manage("clearing"), 0, "Ran 2 tests")
 
-    def test_each_backend_refuses(self):
-        self.assert_ends(self.manage("refused", REPLACED, REQUIRE="true"), 0, "Ran 2 tests")
+    def test_connections_from_before_the_tests_and_addresses_in_the_settings(self):
+        self.assert_ends(self.manage("clearing", EARLY=1, NAMED=self.real.peers), 0, "Ran 2 tests")
 
     def test_in_parallel(self):
         unsupported = {"forkserver"} if django.VERSION < (6,) else set()
         for method in {*multiprocessing.get_all_start_methods()} - unsupported:
-            program = self.manage("refused", REPLACED, "--parallel=2", REQUIRE="true", START=method)
+            program = self.manage("clearing", "--parallel=2", START=method)
             self.assert_ends(program, 0, "Ran 2 tests")
 
-    def test_a_subclass_and_a_connection_from_before_the_tests(self):
-        program = self.manage("clearing", REPLACED, REQUIRE="true", RUNNER="own.Runner", EARLY=1)
-        self.assert_ends(program, 1, REFUSAL)
+    def test_no_node_can_start(self):
+        program = self.manage("broken")
+        self.assert_ends(program, 1, "ImproperlyConfigured: tests must not use the real kvtwist")
 
-    def test_call_command(self):
-        code = "import django; django.setup(); from django.core.management import call_command\n"
-        code += f"call_command('test', 'clearing', {REPLACED!r})"
-        self.assert_ends(self.python("-c", code, REQUIRE="true", EARLY=1), 1, REFUSAL)
-
-    def test_a_runner_whose_module_is_waiting_for_the_cache(self):
-        self.assert_clears(self.manage("circular", REPLACED, RUNNER="circular.Runner"), warnings=1)
-
-    def test_a_runner_that_cannot_be_imported(self):
-        self.assert_clears(self.manage("clearing", REPLACED, RUNNER="no.Runner"), warnings=1)
-
-    def test_settings_that_name_another_runner(self):
-        other = REPLACED.partition("=")[2]
-        self.assert_clears(self.manage("clearing", RUNNER=other), warnings=0)
-        self.assert_ends(self.manage("clearing", RUNNER=other, REQUIRE="true"), 1, REFUSAL)
-
-    def test_replaced_by_a_subclass(self):
-        program = self.manage("clearing", "--testrunner=own.Runner", REQUIRE="true", NODES=1)
-        self.assert_ends(program, 0, "Ran 2 tests")
+    def test_the_real_cluster_on_purpose(self):
+        runner = "--testrunner=kvtwist.testing.django_runner.KvtwistRunner"
+        self.assert_ends(self.manage("clearing", runner, OFF="true"), 1, "contradicts")
+        self.assert_ends(self.manage("clearing", OFF='"no"'), 1, "is True or False, not 'no'")
+        self.assert_clears(self.manage("clearing", OFF="true"))
 
     def test_outside_of_tests(self):
-        program = self.python("manage.py", "shell", "-c", SERVER, REQUIRE="true")
+        program = self.python("manage.py", "shell", "-c", SERVER)
         self.assert_ends(program, 0, "entry: None False")
-        self.assertNotIn(WARNING, program.output)
-
-    def test_a_setting_that_is_no_boolean(self):
-        program = self.python("manage.py", "check", REQUIRE='"false"')
-        self.assert_ends(program, 1, "KVTWIST_REQUIRE_TEST_CLUSTER is True or False, not 'false'")
 
     def test_pytest_without_the_plugin(self):
-        self.assert_ends(self.pytest(REQUIRE="true", EARLY=1), 1, REFUSAL)
-
-    def test_pytest_imports_no_runner(self):
-        (package := self.processes.directory / "project").mkdir()
-        (package / "__init__.py").write_text(SILENCING)
-        (package / "silencing.py").write_text(SILENCING)
-        (package / "own.py").write_text(OWN_RUNNER)
-        (self.processes.directory / "clearing.py").write_text(LOGGING)
-        for runner in ("project.Runner", "project.silencing.Runner"):
-            self.assert_ends(self.pytest(RUNNER=runner), 0, "1 passed")
-        (self.processes.directory / "clearing.py").write_text(CLEARING)
-        self.assert_clears(self.pytest(RUNNER="project.own.Runner"), warnings=1)
+        self.assert_ends(self.pytest("clearing.py", EARLY=1), 0, "2 passed")
 
     def test_pytest_with_the_plugin(self):
         plugin = ("-p", "kvtwist.testing.pytest_plugin")
-        redirected = self.pytest(*plugin, "-o", "kvtwist_autouse=true", REQUIRE="true")
-        self.assert_ends(redirected, 0, "2 passed")
-        self.assert_ends(self.pytest(*plugin, REQUIRE="true"), 1, REFUSAL)
-        on_purpose = self.pytest(*plugin, "--kvtwist-no-redirect", REQUIRE="true")
-        self.assert_clears(on_purpose, warnings=0)
+        self.assert_ends(self.pytest("marked.py", *plugin), 0, "2 passed")
+        always = ("-o", "kvtwist_autouse=true")
+        named = self.pytest("clearing.py", *plugin, *always, NAMED=self.real.peers)
+        self.assert_ends(named, 0, "2 passed")
+        self.assert_clears(self.pytest("clearing.py", *plugin, "--kvtwist-no-redirect"))
