@@ -70,11 +70,7 @@ class WagtailTests(RootCase):
             for number, disk in enumerate(disks, 1):
                 (site.cluster.directory / f"node-{number}.kvtwist").symlink_to(disk)
             (site.cluster.directory / "cached_urls.py").write_text(CACHED_URLS)
-            site.start(
-                [f"--evictable-bytes-max={DISK_BYTES // 8}"],
-                cache_options={"EVICTABLE": True},
-                settings='ROOT_URLCONF = "cached_urls"',
-            )
+            site.start('ROOT_URLCONF = "cached_urls"')
             with ThreadPoolExecutor(1) as threads:
                 crawler = threads.submit(crawl, site)
                 editor = self.rename_and_search(site)
@@ -83,7 +79,7 @@ class WagtailTests(RootCase):
             editor.rename_page(editor.add_page("Untitled"), "Yew")  # the first session still works
             site.wait_for_tasks()
             self.assertTrue(editor.finds_page("Yew"))
-            self.assert_sound_site(site, "kvtwist-evictable:django:cache:")
+            self.assert_sound_site(site)
             eviction = json.loads(site.cluster.kvcli("status", "--json").stdout)["eviction"]
             self.assertEqual(eviction["bytes_max"], DISK_BYTES // 8)
             self.assertGreater(eviction["evicted_keys"], 0)
@@ -93,7 +89,7 @@ class WagtailTests(RootCase):
         with self.site(stack) as site:
             site.start()
             self.rename_and_search(site)
-            self.assert_sound_site(site, "django:cache:")
+            self.assert_sound_site(site)
 
     @contextmanager
     def site(self, stack):
@@ -123,8 +119,8 @@ class WagtailTests(RootCase):
         self.assertEqual(missing, [])
         return editor
 
-    def assert_sound_site(self, site, cache_prefix):
+    def assert_sound_site(self, site):
         self.assertEqual(site.tasks.stats().dead, 0)
         self.assertNotIn("Traceback", site.logs())  # nor has a retry hidden an error
-        for prefix in (cache_prefix, "session:", "django:default:"):
+        for prefix in ("django:cache:", "session:", "django:default:"):
             self.assertTrue(site.kv.count(prefix), f"the site has stored nothing under {prefix}")

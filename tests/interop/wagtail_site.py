@@ -48,15 +48,13 @@ LOGGING = {{
 STORAGES["staticfiles"]["BACKEND"] = "django.contrib.staticfiles.storage.StaticFilesStorage"
 
 INSTALLED_APPS += ["django.contrib.postgres", "kvtwist.django"]
-KVTWIST = {client!r}
-CACHES = {{"default": {{"BACKEND": "kvtwist.django.cache.KvtwistCache", "OPTIONS": {cache!r}}}}}
+CACHES = {{"default": {{"BACKEND": "kvtwist.django.cache.KvtwistCache"}}}}
 SESSION_ENGINE = "kvtwist.django.sessions"
-TASKS = {{"default": {{"BACKEND": "kvtwist.django.tasks.KvtwistBackend", "OPTIONS": {tasks!r}}}}}
+TASKS = {{"default": {{"BACKEND": "kvtwist.django.tasks.KvtwistBackend"}}}}
 """
 """For ``settings/local.py``, which the project's production settings import."""
 
-TASK_OPTIONS = {"on_commit": True, "attempts_max": 3}
-WORKER = "python manage.py kvworker --pool process --job-timeout 1m --log-level warning"
+WORKER = "python manage.py kvworker --job-timeout 1m"
 USER = PASSWORD = "editor"
 HOME_PAGE = 3
 GIF = bytes.fromhex("47494638396101000100800000000000ffffff2c00000000010001000002024401003b")
@@ -93,9 +91,8 @@ class Site:
         (self.port,) = free_ports(1)
         self.programs = {}
 
-    def start(self, node_options=(), cache_options=None, task_options=TASK_OPTIONS, settings=""):
+    def start(self, settings=""):
         """:param settings: more lines for them, for example with middleware."""
-        self.cluster.options = tuple(node_options)
         self.cluster.found()
         self.database = PostgresqlServer(self.cluster)
         client = {"peers": self.cluster.peers, "timeout_seconds": SECONDS_MAX}
@@ -104,12 +101,7 @@ class Site:
 
         directory = self.cluster.directory
         output(directory, *clean(f"{self._scripts}/wagtail", "start", "mysite", "."))
-        ours = SETTINGS.format(
-            sql_port=self.database.port,
-            client=client,
-            cache=cache_options or {},
-            tasks=task_options,
-        )
+        ours = SETTINGS.format(sql_port=self.database.port)
         (directory / "mysite/settings/local.py").write_text(ours + settings)
         self.manage("migrate")
         self.manage("createsuperuser", "--no-input", f"--username={USER}", "--email=a@example.com")
@@ -155,6 +147,7 @@ class Site:
         return clean(
             f"PYTHONPATH={CHECKOUT}",
             "PYTHONUNBUFFERED=1",
+            f"KVTWIST_PEERS={self.cluster.peers}",
             "DJANGO_SETTINGS_MODULE=mysite.settings.production",
             f"DJANGO_SUPERUSER_PASSWORD={PASSWORD}",
             f"{self._scripts}/{script}",
