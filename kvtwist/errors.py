@@ -37,7 +37,7 @@
     |   +-- NoAnswer            it was sent, and no answer came in time
     |   +-- NodeFault           the node had an internal error while it carried out the request
     +-- LockLost                the client no longer has the lock
-    +-- JobFailed               the job that the caller waits for is a dead letter
+    +-- JobFailed               the job that the caller waits for is dead or cancelled
     +-- InvalidValue            a stored value does not fit a typed view (also a ValueError)
     +-- ManyFailed              some keys of a request for many keys failed
     QueueEmpty                  a TimeoutError: no job was free in time
@@ -288,7 +288,7 @@ class LockTaken(NotDone):
 
 
 class JobExists(NotDone):
-    """A job of the queue has that id already, so ``put(..., exist_ok=False)`` has changed nothing.
+    """A job or a dead letter has that id already, so `Queue.put` has changed nothing.
 
     :ivar value: that job's value; ``None`` if it is large, or if the first answer was lost.
     """
@@ -299,7 +299,10 @@ class JobExists(NotDone):
 
 
 class JobFailed(KvtwistError):
-    """The job that `Queue.wait` waits for is a dead letter. The message has its last error."""
+    """The job that `Queue.wait` waits for was cancelled, or is a dead letter.
+
+    The message has a dead letter's last error.
+    """
 
 
 class InvalidValue(KvtwistError, ValueError):

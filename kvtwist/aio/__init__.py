@@ -59,7 +59,7 @@ from kvtwist.client.transaction_types import AsyncioTransaction
 from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
 from kvtwist.recipes.queues.queue import checked_queue
 from kvtwist.recipes.typed import view as _view
 from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
@@ -392,12 +392,14 @@ class Client(LoopClient, _view.HasTypedViews):
         attempts_max: int | None = ATTEMPTS_MAX,
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
-        jitter: float = 0.0,
+        jitter: float = JITTER,
     ) -> Queue:
         """Return the durable `Queue` with this `name`. This sends no request.
 
         A job's effects in the store happen exactly once. The options affect only `work` and `take`
-        on the returned object. See docs/guides/queues.md#retries-and-dead-letters.
+        on the returned object, except that jobs which it adds with ``attempts_max=1,
+        strict_attempts=True`` run at most once on any worker. See
+        docs/guides/queues.md#retries-and-dead-letters.
 
         :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
         :param backoff: the pause after a failure, or a list of pauses whose last one repeats.
@@ -419,6 +421,7 @@ class Client(LoopClient, _view.HasTypedViews):
                 jitter=jitter,
             ),
             lambda: layout._replace(prefix=self._prefix + layout.prefix),
+            policy.is_once,
         )
 
     async def close(self) -> None:

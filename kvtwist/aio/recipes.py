@@ -311,10 +311,10 @@ class Queue(NamedQueue, HasTypedJobs):
     _form = Asyncio()
 
     def __init__(
-        self, make: Callable[[], twisted_client.Queue], whole: Callable[[], Layout]
+        self, make: Callable[[], twisted_client.Queue], whole: Callable[[], Layout], is_once: bool
     ) -> None:
         self._twisted = make
-        super().__init__(whole)
+        super().__init__(whole, is_once)
 
     @property
     def dead_letters(self) -> Queue:
@@ -323,7 +323,7 @@ class Queue(NamedQueue, HasTypedJobs):
         If you take a job from it, ``job.attempt`` starts at 1 again, and has no limit. The job is
         deleted if your block succeeds, and stays a dead letter if it fails.
         """
-        return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead)
+        return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead, False)
 
     put = awaited(twisted_client.Queue.put)
     wait = awaited(twisted_client.Queue.wait)

@@ -180,6 +180,7 @@ class Enqueue(Gives[str | None], InTransaction[str | None]):
     _stored_id: bytes
     delay_seconds: float
     _due_seconds: float | None = None
+    _is_once: bool = False
     _warning: _UnusedWarning = field(default_factory=_UnusedWarning, compare=False, repr=False)
 
 

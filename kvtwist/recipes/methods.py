@@ -20,7 +20,7 @@ from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats, prefixes
 from kvtwist.recipes.queues.managing.stats import CappedStats, stats_of
 from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
 from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import source_of
 from kvtwist.recipes.registrations import Registering, Registration
@@ -141,12 +141,14 @@ class Recipes:
         attempts_max: int | None = ATTEMPTS_MAX,
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
-        jitter: float = 0.0,
+        jitter: float = JITTER,
     ) -> Queue:
         """Return the durable `Queue` with this `name`. This sends no request.
 
         A job's effects in the store happen exactly once. The options affect only `work` and `take`
-        on the returned object. See docs/guides/queues.md#retries-and-dead-letters.
+        on the returned object, except that jobs which it adds with ``attempts_max=1,
+        strict_attempts=True`` run at most once on any worker. See
+        docs/guides/queues.md#retries-and-dead-letters.
 
         :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
         :param backoff: the pause after a failure, or a list of pauses whose last one repeats.

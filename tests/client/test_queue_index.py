@@ -20,7 +20,7 @@ class IndexTests(RecipeCase):
         for view, prefix in ((self.kv, "tenant:7:"), (self.kv.with_prefix("tenant:"), "7:")):
             await self.kv.with_prefix("tenant:7:").queue("mail").put("")
             count = await view.count(prefix)
-            self.assertEqual(await view.delete_prefix(prefix), count)
+            self.assertEqual(await view.delete_prefix(prefix, helper_keys=True), count)
             self.assertEqual(await self.kv.count(), before)
 
     @simulated
@@ -40,7 +40,7 @@ class IndexTests(RecipeCase):
             for seconds in (0.05, 0.09, 0.11, 1):
                 await self.sleep(1)
                 await jobs.put("old")
-                deleting = self.kv.delete_prefix("q")
+                deleting = self.kv.delete_prefix("q", helper_keys=True)
                 await self.sleep(seconds)
                 await jobs.put("new")
                 await deleting
@@ -56,9 +56,11 @@ class IndexTests(RecipeCase):
         await self.kv.queue("q").put("")
         delete_many, patch = KV.delete_many, self.patch(KV, "delete_many", fails)
         with self.assertRaises(OutcomeUnknown):
-            await self.kv.delete_prefix("q")
+            await self.kv.delete_prefix("q", helper_keys=True)
         patch.restore()
-        self.assertEqual((await self.kv.delete_prefix("q"), await self.kv.count()), (0, 0))
+        self.assertEqual(
+            (await self.kv.delete_prefix("q", helper_keys=True), await self.kv.count()), (0, 0)
+        )
 
     def test_limited_certificates(self):
         cluster = DurableCluster(1, 4)
@@ -69,8 +71,10 @@ class IndexTests(RecipeCase):
 
         def left_by(name, reading, writing):
             jobs = admin.queue(name)
-            wait(jobs.cancel(wait(jobs.put(""))))
-            wait(cluster.client(cert=certificates.client(reading, writing)).delete_prefix(name))
+            wait(jobs.put(""))
+            wait(wait(jobs.take().take()).done())
+            limited = cluster.client(cert=certificates.client(reading, writing))
+            wait(limited.delete_prefix(name, helper_keys=True))
             return wait(admin.count(INDEX_PREFIX + name))
 
         self.assertEqual(left_by(b"own", (), (b"own",)), 0)
@@ -82,7 +86,12 @@ class CommandTests(ClusterCommandTestCase):
         client, wait = self.cluster.client(), self.cluster.network.result_of
         wait(client.queue("q").put(""))
         count = wait(client.count("q:"))
+        for flag in ("--yes", "--dry-run"):
+            self.assertIn(
+                "--no-helper-keys to spare", self.command("delete", "--prefix=q:", flag)[2]
+            )
         self.assertEqual(
-            self.command("delete", "--prefix=q:", "--yes")[1], f"{count} keys deleted\n"
+            self.command("delete", "--prefix=q:", "--helper-keys", "--yes")[1],
+            f"{count} keys deleted\n",
         )
         self.assertEqual(wait(client.count()), 0)

@@ -19,5 +19,5 @@ class HelperKeyTests(RecipeCase):
         self.assertEqual(len(whole), await kv.count("orders:"))
         self.assertEqual(await kv.delete_prefix("orders:", helper_keys=False), 1)
         self.assertEqual(await jobs.count(), 2)
-        await kv.delete_prefix("orders:")
+        await kv.delete_prefix("orders:", helper_keys=True)
         self.assertEqual(await jobs.count(), 0)

@@ -73,9 +73,10 @@ class Orders:
     async def cancel_each(self):
         for id in self.listed:
             self.case.assertEqual([await self.jobs.cancel(id) for _ in range(2)], [True, False], id)
-        self.case.assertEqual(await self.kv.count("orders"), 0)
+        left = [each.key async for each in self.kv.scan("orders") if each.value != b"cancelled"]
+        self.case.assertEqual([key for key in left if b"}:cancelled:" not in key], [])
 
     async def put_each_again(self):
         for id in self.listed:
-            self.case.assertEqual(await self.jobs.put("again", id=id), id)
+            self.case.assertEqual(await self.jobs.put("again", id=id, exist_ok=True), id)
         await self.assert_unchanged()

@@ -235,13 +235,13 @@ def export_command(
 
 
 async def delete_all(
-    client: Client, printer: Printer, prefix: bytes, helper_keys: bool, dry_run: bool = False
+    client: Client, printer: Printer, prefix: bytes, helper_keys: bool | None, dry_run: bool = False
 ) -> int:
     """Delete all keys that begin with *prefix*.
 
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
-    from kvtwist.cli.data.delete_preview import preview
+    from kvtwist.cli.data.delete_preview import QUEUE_ADVICE, preview
     from kvtwist.client import delete_record
 
     if not prefix:
@@ -260,7 +260,9 @@ async def delete_all(
         return results
 
     try:
-        deleted = await delete_record.delete_prefix(client._kv, prefix, helper_keys, delete_many)
+        deleted = await delete_record.delete_prefix(
+            client._kv, prefix, helper_keys, delete_many, QUEUE_ADVICE
+        )
     finally:
         progress.clear()
     if printer.as_json:

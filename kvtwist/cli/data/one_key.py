@@ -128,18 +128,26 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     return EXIT_OK
 
 
+def _helper_choice(helper_keys: bool, no_helper_keys: bool) -> bool | None:
+    if helper_keys and no_helper_keys:
+        raise ConfigurationError("--helper-keys and --no-helper-keys exclude each other")
+    return helper_keys if helper_keys or no_helper_keys else None
+
+
 def _confirm_prefix(
     invocation: Invocation,
     prefix: str | None,
     version: int | None,
     dry_run: bool,
+    helper_keys: bool,
     no_helper_keys: bool,
     **_: object,
 ) -> None:
     if prefix and version is None and not dry_run:
         from kvtwist.cli.data.delete_preview import amount
 
-        count = partial(amount, prefix=os.fsencode(prefix), helper_keys=not no_helper_keys)
+        choice = _helper_choice(helper_keys, no_helper_keys)
+        count = partial(amount, prefix=os.fsencode(prefix), helper_keys=choice)
         confirm_deletion(invocation, "delete", count)
 
 
@@ -148,6 +156,7 @@ def _confirm_prefix(
 @_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
 @click.option("--dry-run", is_flag=True, help="Only show what --prefix would delete.")
+@click.option("--helper-keys", is_flag=True, help="Also delete the queues that --prefix covers.")
 @helper_keys_option
 @yes_option
 @json_too
@@ -159,21 +168,25 @@ async def delete(
     prefix: str | None = None,
     no_helper_keys: bool = False,
     dry_run: bool = False,
+    helper_keys: bool = False,
 ) -> int:
     """Delete KEY; exit with 1 if there is none.
 
     With --version, delete KEY only if it is at that version; otherwise exit with 1. With --prefix,
     delete many keys. On a terminal this asks first; elsewhere it needs --yes.
     --dry-run prints their number, the first ten, and how many belong to queues, semaphores and lock
-    waiters.
+    waiters. A prefix that covers a queue needs --helper-keys or --no-helper-keys.
     """
     if key is None:
         if version is not None:
             raise ConfigurationError("--version is that of one key: it does not go with --prefix")
         whole = os.fsencode(prefix or "")
-        return await delete_all(client, printer, whole, not no_helper_keys, dry_run)
+        choice = _helper_choice(helper_keys, no_helper_keys)
+        return await delete_all(client, printer, whole, choice, dry_run)
     if dry_run:
         raise ConfigurationError("--dry-run is for --prefix: it does not go with KEY")
+    if helper_keys:
+        raise ConfigurationError("--helper-keys is for --prefix: it does not go with KEY")
     if no_helper_keys:
         raise ConfigurationError("--no-helper-keys is for --prefix: it does not go with KEY")
     deleted = await client.delete(key, version=version)

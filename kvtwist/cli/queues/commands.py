@@ -190,7 +190,7 @@ async def show(
     "job_id",
     metavar="ID",
     callback=_checked_id,
-    help="Add nothing while a job has this id, also a dead letter.",
+    help="Add nothing while a job has this id. Fails if that job is dead or has another value.",
 )
 @click.option("--delay", type=DELAY, metavar="TIME", help="No worker gets the job earlier.")
 @_prefix_option
@@ -210,9 +210,11 @@ async def put(
     warning; give it the --prefix that its workers will have. With --id, it is safe to repeat the
     command until the job is done.
     """
+    from kvtwist.recipes.queues.putting import put_job
+
     named = await _find(client, printer, name, prefix)
     job = named.queue.enqueue(value, id=job_id, delay_seconds=delay or 0)
-    (added,) = await client.batch(job)
+    added = await put_job(named.queue._source, job)
     if printer.as_json:
         fields = {"id": job_id or added, "added": bool(added), "new_queue": not named.exists}
         printer.object({**queue_fields(name, named.prefix), **fields})

@@ -20,11 +20,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Condition, Delete, DeleteRecord, Put, Record, Touch
+from kvtwist.client.delete_record import is_queue_key
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
 from kvtwist.errors import ConditionsFailed, NotDone, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
+from kvtwist.http.consul.parsing import Rejected
 from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
 from kvtwist.http.consul.verbs import (
@@ -92,7 +94,10 @@ class Writes:
     async def _keys_of(self, operations: Sequence[Operation]) -> tuple[bytes, ...]:
         keys = {each.key for each in operations if each.verb not in ON_TREES}
         for prefix in sorted({each.key for each in operations if each.verb in ON_TREES}):
-            keys.update(await keys_from(self._store, prefix, prefix, KEYS_MAX + 1))
+            found = await keys_from(self._store, prefix, prefix, KEYS_MAX + 1)
+            if any(each.verb == "delete-tree" and each.key == prefix for each in operations):
+                _refuse_queues(prefix, found)
+            keys.update(found)
             if len(keys) > KEYS_MAX:
                 raise TooLarge(
                     f"a transaction has at most {KEYS_MAX} keys, with those of its trees"
@@ -104,15 +109,17 @@ class Writes:
         start, limit, operations = prefix, KEYS_MAX, (Operation("delete-tree", prefix),)
         record, deleted = DeleteRecord(self._store.client, prefix), 0
         try:
+            await self._check_tree(prefix)
             while keys := tuple(await keys_from(self._store, prefix, start, limit)):
+                own = tuple(key for key in keys if not is_queue_key(prefix, key))  # or put since
                 await record.begin()
                 try:
-                    await self._commits.run(_Job(self._store, keys, operations, False))
+                    await self._commits.run(_Job(self._store, own, operations, False))
                 except TooLarge:
                     if not (limit := len(keys) // 2):
                         raise
                     continue
-                deleted += len(keys)
+                deleted += len(own)
                 if len(keys) < limit:
                     break
                 start = keys[-1] + b"\0"
@@ -123,6 +130,14 @@ class Writes:
                 f"only some keys were deleted, so send it again: {error}", advice=""
             ) from error
         await record.end(deleted)
+
+    async def _check_tree(self, prefix: bytes) -> None:
+        start = prefix
+        while keys := await keys_from(self._store, prefix, start, KEYS_MAX):
+            _refuse_queues(prefix, keys)
+            if len(keys) < KEYS_MAX:
+                break
+            start = keys[-1] + b"\0"
 
     async def _probe(self, job: _Job) -> None:
         await self._store.get_each(job.all_keys, job.deadline)
@@ -256,3 +271,11 @@ def _check_size(outcome: Outcome, limit: int) -> None:
     read = [entry for verb, entry in outcome.results if verb in READING]
     if sum(len(each.key) + len(each.value) + ENTRY_BYTES for each in read) > limit:
         raise TooLarge(f"the results are over --listing-bytes-max={limit}")
+
+
+def _refuse_queues(prefix: bytes, keys: Sequence[bytes]) -> None:
+    if any(is_queue_key(prefix, key) for key in keys):
+        raise Rejected(
+            "the prefix covers a kvtwist queue, so nothing was deleted: use a longer prefix, or "
+            "kvcli delete --prefix with --helper-keys or --no-helper-keys"
+        )

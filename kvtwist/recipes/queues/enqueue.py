@@ -65,6 +65,7 @@ class _NewJob:
     delay_seconds: float
     exists: bool = False
     span: JobSpan | None = None
+    put_digest: str = ""
 
     @property
     def data(self) -> bytes:
@@ -86,8 +87,11 @@ class _NewJob:
                 ]
             else:
                 note = traced
-        entering = [*source.layout.enter(self.place, note, seconds), *trace_note]
-        return _whole([Put(self.data, self.wanted.value), *entering])
+        job, *others = source.layout.enter(self.place, note, seconds)
+        if self.wanted._is_once or self.put_digest:
+            said = Note(is_once=self.wanted._is_once, put_digest=self.put_digest)
+            job = Put(job.key, said.encoded())
+        return _whole([Put(self.data, self.wanted.value), job, *others, *trace_note])
 
     def hints(self) -> list[Put]:
         return _whole(self.source.layout.hints(self.place, self.delay_seconds))
@@ -157,6 +161,7 @@ class Commit:
     :ivar own: come after *operations* but before their jobs, and have no results.
     :ivar needed: if this job exists, nothing is done, and `send` raises `JobExists`.
     :ivar cleanup: come after *own*, and are sent as hints are.
+    :ivar put_digest: is stored with *needed*.
     """
 
     kv: KV
@@ -167,6 +172,7 @@ class Commit:
     needed: Enqueue | None = None
     own: Sequence[Put | Delete] = ()
     cleanup: Sequence[Delete] = ()
+    put_digest: str = ""
 
     async def send(self, kind: Kind) -> tuple[Any, ...]:
         """Returns the results of `operations`, within the timeout of `kv`."""
@@ -213,7 +219,8 @@ class Commit:
             place = source.new_place(stored_id, seconds)
         else:
             place = first_place(stored_id)
-        return _NewJob(source, wanted, stored_id, place, seconds)
+        digest = self.put_digest if wanted is self.needed else ""
+        return _NewJob(source, wanted, stored_id, place, seconds, put_digest=digest)
 
     async def _send(
         self, kind: Kind, jobs: Sequence[_NewJob], end_seconds: float

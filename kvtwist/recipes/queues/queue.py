@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from math import inf
-from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from kvtwist.api.operations import (
     Condition,
@@ -19,12 +17,11 @@ from kvtwist.api.operations import (
     checked_timeout,
 )
 from kvtwist.core.text import quoted
-from kvtwist.errors import JobExists
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
-from kvtwist.recipes.held import HeldLock, check_held
+from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues import inspection
-from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs, refusing_functions
+from kvtwist.recipes.queues.enqueue import commit_jobs, refusing_functions
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.managing import repair, stats
@@ -32,11 +29,13 @@ from kvtwist.recipes.queues.managing.results import read_result, wait_for_result
 from kvtwist.recipes.queues.managing.workers import WorkerInfo, list_workers
 from kvtwist.recipes.queues.model.layout import Layout, stored
 from kvtwist.recipes.queues.model.policy import (
+    JITTER,
     Policy,
     checked_delay,
     checked_due_time,
     checked_policy,
 )
+from kvtwist.recipes.queues.putting import put_job
 from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo, list_schedules
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
 from kvtwist.recipes.queues.scheduling.times import Schedule, checked_name
@@ -60,7 +59,7 @@ def checked_queue(
     attempts_max: int | None,
     backoff: Duration | Iterable[Duration] | None,
     strict_attempts: bool | None = None,
-    jitter: float = 0.0,
+    jitter: float = JITTER,
 ) -> tuple[Layout, Policy]:
     layout = Layout(helper_prefix("queue", name))
     return layout, checked_policy(attempts_max, backoff, strict_attempts, jitter)
@@ -70,10 +69,12 @@ class NamedQueue:
     """What the queues of all clients have. It needs no event loop.
 
     :param whole: returns the layout with the client's prefix, which changes between tests.
+    :param is_once: see `Policy.is_once`.
     """
 
-    def __init__(self, whole: Callable[[], Layout]) -> None:
+    def __init__(self, whole: Callable[[], Layout], is_once: bool) -> None:
         self._whole_now = whole
+        self._is_once = is_once
 
     @property
     def _whole(self) -> Layout:
@@ -105,7 +106,9 @@ class NamedQueue:
         stored_id, seconds = b"" if id is None else stored(id), checked_delay(delay_seconds)
         due_seconds = checked_due_time(due_at, seconds)
         value = checked_bytes("value", value)
-        return Enqueue(self._whole, value, stored_id, seconds, due_seconds, _commit=commit_jobs)
+        return Enqueue(
+            self._whole, value, stored_id, seconds, due_seconds, self._is_once, _commit=commit_jobs
+        )
 
 
 class Queue(NamedQueue, HasTypedJobs):
@@ -114,7 +117,7 @@ class Queue(NamedQueue, HasTypedJobs):
     _form = Twisted()
 
     def __init__(self, source: Source) -> None:
-        super().__init__(lambda: source.whole)
+        super().__init__(lambda: source.whole, source.policy.is_once)
         self._source = source
 
     @property
@@ -138,43 +141,26 @@ class Queue(NamedQueue, HasTypedJobs):
         when: Iterable[Condition] = (),
         held: HeldLock | None = None,
         due_at: datetime | None = None,
-        exist_ok: bool = True,
+        exist_ok: bool | None = None,
     ) -> Deferred[str]:
         """Add a job with `value`, in one transaction with `operations`, and return its id.
 
-        :param id: the job's id. If a job or a dead letter has it, the call changes nothing.
+        :param id: the job's id. If it is taken, the call changes nothing. It then returns only if
+            it repeats the call that made the job, with the same `value` and `operations`, and the
+            job is not a dead letter.
         :param delay_seconds: no worker gets the job before this delay has passed.
         :param when: a list of `Condition` objects that must hold before the first operation.
         :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
         :param due_at: no worker gets the job before this time, which needs a time zone.
-        :param exist_ok: if true, return an `id` that exists. If that drops `operations` or a
-            different value, the client logs it.
-        :raises JobExists: if the `id` exists, and `exist_ok` is false.
+        :param exist_ok: if true, return any `id` that is taken. If that drops `operations` or a
+            different value, the client logs it. If false, raise even for a repeated call.
+        :raises JobExists: if the `id` is taken, except as described above.
         :raises ConditionsFailed: if a condition is false. Nothing is changed.
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
-
-        def exists(failure: Failure) -> Failure | None:
-            error = failure.value
-            if not (exist_ok and isinstance(error, JobExists)):
-                return failure
-            if operations or error.value not in (None, job.value):
-                dropped = "its value and its operations" if operations else "its value"
-                source.kv.links.log.report(
-                    f"{source.what} has a job {id!r} already,",
-                    f"so put has dropped {dropped}. To handle that, pass exist_ok=False",
-                )
-            return None
-
-        source = self._source
         job = self.enqueue(value, id=id, delay_seconds=delay_seconds, due_at=due_at)
-        call = "put(value, ..., id=..., delay_seconds=...)"
-        conditions = checked_commit("transaction", (*operations, job), when, call)
-        check_held(held)
-        commit = Commit(source.kv, source.root, (*operations, job), conditions, held, job)
-        sending = commit.send("transaction" if operations or conditions else "batch")
-        sent: Deferred[Any] = Deferred.fromCoroutine(sending).addErrback(exists)
-        return sent.addCallback(lambda results: id or results[-1])
+        putting = put_job(self._source, job, operations, when, held, exist_ok)
+        return putting.addCallback(lambda added: id or added)
 
     def take(
         self,
@@ -318,7 +304,7 @@ class Queue(NamedQueue, HasTypedJobs):
         :param timeout_seconds: how long to wait. ``None`` means for ever, even during an outage,
             and 0 checks once.
         :raises TimeoutError: after `timeout_seconds`.
-        :raises JobFailed: if the job is a dead letter.
+        :raises JobFailed: if the job is a dead letter, or was cancelled within the last day.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         seconds = inf if timeout_seconds is None else checked_timeout(timeout_seconds)
@@ -385,7 +371,7 @@ class Queue(NamedQueue, HasTypedJobs):
     def cancel(self, id: str) -> Deferred[bool]:
         """Remove the job with this `id`, in any state, and return whether it existed.
 
-        If the job is running, its `done` fails.
+        If the job is running, its `done` fails. `wait` raises `JobFailed` for it.
 
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """

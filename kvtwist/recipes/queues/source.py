@@ -18,6 +18,7 @@ from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.finding.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
 from kvtwist.recipes.queues.finding.finder import Finder
 from kvtwist.recipes.queues.model.layout import Layout, id_of, place_of, shown
+from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.queues.model.policy import Policy
 
 QUEUES_MAX: Final = 1024
@@ -62,6 +63,12 @@ class Source(NamedTuple):
     @property
     def whole(self) -> Layout:
         return self.layout._replace(prefix=self.kv.prefix + self.layout.prefix)
+
+    def policy_of(self, note: Note) -> Policy:
+        """The policy for the job with this *note*. The dead letters have no limit on attempts."""
+        if note.is_once and self.layout != self.layout.dead:
+            return self.policy._replace(attempts_max=1, strict_attempts=True)
+        return self.policy
 
     def name_job(self, place: bytes) -> str:
         """Name the job at *place*, for errors."""

@@ -217,7 +217,7 @@ class _Child(asyncio.Protocol):
         job = self.jobs, attempt.place, attempt.note.attempt, attempt.value, attempt.first_put
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
-        return Running(self._result, self.kill, stack=self._stack_at_kill)
+        return Running(self._result, self.kill, stack=self._stack_at_kill, is_child=True)
 
     def _stack_at_kill(self) -> stacks.Stack:
         return self._stack or stacks.of_dump(self._orders.dump)

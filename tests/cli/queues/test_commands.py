@@ -87,8 +87,10 @@ class CommandTests(QueueCommandCase):
         self.assertEqual((code, "'q' is new" in err), (0, True))
         self.assertEqual(self.result(self.jobs.show(out.strip())).value, b"\xff\n")
         self.assertEqual(self.kvcli("put", "q", "-5", "--id=7", "--delay=1h"), (0, "7\n", ""))
+        code, _, err = self.kvcli("put", "q", "other", "--id=7")
+        self.assertEqual((code, "a job with another value has the id" in err), (3, True))
         self.assertEqual(
-            self.objects("put", "q", "other", "--id=7", "--delay=0"),
+            self.objects("put", "q", "-5", "--id=7", "--delay=0"),
             [{**FIELDS, "id": "7", "added": False, "new_queue": False}],
         )
         self.assertEqual(self.result(self.jobs.show("7"))[1:3], ("delayed", b"-5"))
@@ -300,13 +302,13 @@ class CommandTests(QueueCommandCase):
             (("list",), 2, True),
             (("show", HOSTILE * 20), 2, True),
             (("show", HOSTILE * 20, HOSTILE), 10, False),
-            (("put", HOSTILE * 20, "", "--id", HOSTILE), 1, False),
+            (("put", HOSTILE * 20, "", "--id", HOSTILE + "2"), 1, False),
         ):
             lines = self.kvcli(*words)[1].splitlines()
             fields = [each for each in lines if not each.startswith(("traceback", " " * 12))]
             self.assertEqual((len(fields), all(map(str.isprintable, lines))), (count, True))
             self.assertEqual(fields[-1].count("...") > 0 and len(fields[-1]) < 200, is_cut)
-        (job,) = self.objects("show", HOSTILE * 20)
+        (job,) = self.objects("show", HOSTILE * 20, "--state=dead")
         self.assertEqual((job["id"], "value_base64" in job), (HOSTILE, True))
         self.assertIn(f"\\ud800{HOSTILE}", job["error"])
 
@@ -348,7 +350,7 @@ class CommandTests(QueueCommandCase):
 
     def test_a_dropped_queue_is_not_listed(self):
         self.bury("x")
-        self.result(self.client.delete_prefix("q:"))
+        self.result(self.client.delete_prefix("q:", helper_keys=True))
         self.assertEqual((self.objects("list"), self.result(self.client.count())), ([], 0))
 
     def test_an_empty_queue_is_listed(self):

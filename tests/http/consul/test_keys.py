@@ -86,6 +86,17 @@ class KeyTests(ProxyCase):
         self.assertIn("deleted 8 keys with the prefix 'k'", " ".join(map(formatEvent, logs)))
 
     @simulated
+    async def test_a_recursive_delete_refuses_a_queue(self):
+        self.patch(writes, "KEYS_MAX", 8)
+        proxy = Proxy(self.kv, prefix=b"k")
+        await self.kv.queue("kz").put("job")
+        self.assertEqual((await proxy.txn(op("delete-tree", "z"))).status, 400)
+        await together(proxy.put(key) for key in "abcdefghi")
+        before = await self.contents()
+        self.assertEqual((await proxy.send("DELETE", "kv/?recurse")).status, 400)
+        self.assertEqual(await self.contents(), before)
+
+    @simulated
     async def test_a_tree_does_not_get_the_keys_of_another_request_in_its_commit(self):
         self.before_next(writes.Writes, "_commit", lambda: self.sleep(0.3))
         requests = op("set", "a"), op("set", "tree/new"), op("get-tree", "tree/")

@@ -23,6 +23,11 @@ class QueueCase(RecipeCase):
                     values.append(job.value)
         return values
 
+    async def unmarked(self):
+        """The contents, without the marks of cancelled jobs."""
+        found = (await self.contents()).items()
+        return {k: v for k, v in found if v != "cancelled" and "}:cancelled:" not in k}
+
     async def notes(self):
         contents = await self.contents()
         return [read_note(contents[key].encode()) for key in contents if key.endswith(":note")]

@@ -2,11 +2,13 @@
 
 import contextlib
 
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 
 from kvtwist.client import Increment
-from kvtwist.errors import DiskFull, LockLost, OutcomeUnknown, Unavailable
+from kvtwist.errors import DiskFull, JobFailed, LockLost, OutcomeUnknown, Unavailable
 from kvtwist.recipes.queues.model.notes import LOST
+from kvtwist.recipes.queues.working.handlers import Running
+from kvtwist.recipes.queues.working.worker import checked_options, local_worker
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
 
@@ -84,7 +86,7 @@ class StopTests(OnceCase):
 
     @simulated
     async def test_backoff(self):
-        jobs, times = self.kv.queue("q", backoff=[3, 7]), []
+        jobs, times = self.kv.queue("q", backoff=[3, 7], jitter=0), []
         await jobs.put("a")
         for _ in range(4):
             with contextlib.suppress(ValueError):
@@ -169,7 +171,7 @@ class OutageTests(OnceCase):
             job = await self.jobs.take(ttl_seconds=2).take()
             await self.sleep(0)
             with self.cut_off(self.kv):
-                await self.drain(self.other.queue("q", **ONCE), 4)
+                await self.drain(self.other.queue("q", attempts_max=1, strict_attempts=True), 4)
                 self.assertEqual(await self.other.queue("q").dead_letters.count(), 1)
             await end(job)
         self.assertEqual(await self.drain(self.jobs), [b"a"])
@@ -238,6 +240,34 @@ class CrashTests(QueueCase):
                     await handle(job)
 
         await self.check(lambda jobs, handle: [start(loop(jobs, handle)) for _ in range(8)])
+
+    @simulated
+    async def test_the_first_two_crashes_of_a_lone_job_are_free(self):
+        self.attempts_max = 1
+        await self.jobs.put("poison")
+        self.assertEqual(await self.crashes(lambda jobs, run: jobs.work(run, ttl_seconds=2)), 3)
+        self.assertEqual(await self.drain(self.jobs.dead_letters), [b"poison"])
+
+    @simulated
+    async def test_the_first_two_crashes_of_a_child_are_free(self):
+        for options, error, is_child, wanted in (
+            ({"attempts_max": 1}, ChildProcessError, True, 3),
+            ({"attempts_max": 3, "backoff": 0}, ChildProcessError, True, 5),
+            ({"attempts_max": 1, "strict_attempts": True}, ChildProcessError, True, 1),
+            ({"attempts_max": 1}, ChildProcessError, False, 1),
+            ({"attempts_max": 1}, ValueError, True, 1),
+        ):
+
+            def run(_, error=error, is_child=is_child):
+                return Running(fail(error()), list, is_child=is_child)
+
+            job_id, source = await self.jobs.put("poison"), self.kv.queue("q", **options)._source
+            working = local_worker(source, checked_options(run, 1, 30, None, 0, False), run).run()
+            with self.assertRaises(JobFailed):
+                await self.jobs.wait(job_id)
+            await self.stop(working)
+            self.assertEqual((await self.jobs.show(job_id)).attempts, wanted)
+            self.flushLoggedErrors(error)
 
     @simulated
     async def test_a_neighbour_that_begins_later(self):

@@ -1,9 +1,7 @@
 """``work`` on a backlog: one log entry for each job, and the end of the queue."""
 
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.logger import capturedLogs, formatEvent
 
-from kvtwist.client import Put
 from tests.recipes.case import simulated
 from tests.recipes.queues.case import QueueCase
 
@@ -98,11 +96,11 @@ class BacklogTests(QueueCase):
         self.assertEqual([each.value for each in seen], [b"a"])
 
     @simulated
-    async def test_a_lone_worker_stays_alone(self):
+    async def test_a_crash_of_a_lone_worker_would_not_count(self):
         await self.fill(5)
         self.jobs.work(lambda job: job.value == b"3" and Deferred())
         await self.sleep(1)
-        self.assertEqual([each.is_alone for each in await self.notes()], [True])
+        self.assertEqual([each.is_alone for each in await self.notes()], [False])
 
     @simulated
     async def test_until_empty_runs_what_handlers_put_but_no_delayed_job(self):
@@ -120,10 +118,3 @@ class BacklogTests(QueueCase):
             await self.jobs.work(handle, concurrency=concurrency, until_empty=True)
             self.assertEqual(seen, [b"child", b"parent", b"next"])
             self.assertLess(self.now - began, 7.5)
-
-    @simulated
-    async def test_an_operation_that_a_handler_returns_is_logged(self):
-        await self.fill(1)
-        with capturedLogs() as events:
-            await self.jobs.work(lambda _: Put("k", ""), until_empty=True)
-        self.assertIn("has returned Put(...)", "".join(map(formatEvent, events)))

@@ -50,7 +50,7 @@ class CancelAllTests(QueueCase):
         self.assertEqual(await cancel_all(self.jobs), 360)
         self.assertLessEqual(self.log_entries() - before, 22)
         self.assertLessEqual(sum(map(len, reads)), 3)
-        self.assertEqual(await self.contents(), {})
+        self.assertEqual(await self.unmarked(), {})
 
     @simulated
     async def test_large_values_make_small_batches(self):
@@ -89,7 +89,7 @@ class CancelAllTests(QueueCase):
         await self.sleep(1)
         kinds = {key.partition("}:")[2].partition(":")[0] for key in await self.contents()}
         self.assertEqual(kinds, {"data", "open", "dead", "due", "result", "progress"})
-        self.assertEqual((await cancel_all(jobs), await self.contents()), (23, {}))
+        self.assertEqual((await cancel_all(jobs), await self.unmarked()), (23, {}))
         with self.assertRaises(LockLost):
             await running.done()
 
@@ -110,7 +110,7 @@ class CancelAllTests(QueueCase):
 
         self.before_first_write(work)
         searched = self.spied(repair, "cancel")
-        self.assertEqual((await cancel_all(jobs), await self.contents()), (40, {}))
+        self.assertEqual((await cancel_all(jobs), await self.unmarked()), (40, {}))
         self.assertEqual(sorted(each.decode() for _, each in searched), [ids[1], delayed])
 
     @simulated
@@ -130,7 +130,7 @@ class CancelAllTests(QueueCase):
         cancelled = await cancel_all(self.jobs)
         await self.stop(working)
         self.flushLoggedErrors()
-        left = await self.contents()
+        left = await self.unmarked()
         self.assertEqual([key for key in left if "}:result:" not in key], [])
         self.assertEqual(cancelled + len(left), 300)
         self.assertGreater(cancelled, 200)
@@ -153,7 +153,7 @@ class CancelAllTests(QueueCase):
     async def test_two_at_once_count_each_job_once(self):
         await self.fill(100)
         counts = await gatherResults([cancel_all(self.jobs), cancel_all(self.other.queue("q"))])
-        self.assertEqual((sum(counts), await self.contents()), (100, {}))
+        self.assertEqual((sum(counts), await self.unmarked()), (100, {}))
 
     @simulated
     async def test_a_gateway_with_a_low_limit(self):
@@ -169,7 +169,7 @@ class CancelAllTests(QueueCase):
         with self.assertRaises(TooLarge):
             await cancel_all(self.jobs)
         limit = 18
-        self.assertEqual((await cancel_all(self.jobs), await self.contents()), (40, {}))
+        self.assertEqual((await cancel_all(self.jobs), await self.unmarked()), (40, {}))
 
     async def bury_beside_a_limit(self, count, refusal):
         """Make dead letters. Then a batch of over 18 operations gets ``refusal(send)``."""

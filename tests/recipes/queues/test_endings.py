@@ -64,7 +64,7 @@ class AttemptTests(EndingCase):
 
     @simulated
     async def test_give_back_counts_and_the_last_pause_repeats(self):
-        jobs, times = self.kv.queue("q", attempts_max=4, backoff=[1, 3]), []
+        jobs, times = self.kv.queue("q", attempts_max=4, backoff=[1, 3], jitter=0), []
         await jobs.put("a")
         for _ in range(4):
             async with jobs.take() as job:

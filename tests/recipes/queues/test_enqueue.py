@@ -21,12 +21,12 @@ class EnqueueTests(QueueCase):
         ids = await gatherResults([each.put("a", Increment("n"), id="order-7") for each in queues])
         self.assertEqual(({*ids}, (await self.kv.get("n")).value), ({"order-7"}, b"1"))
         async with self.jobs.take() as job:
-            await self.jobs.put("running", id=job.id)
+            await self.jobs.put("running", id=job.id, exist_ok=True)
             await job.retry(1)
-        await self.jobs.put("delayed", id="order-7")
+        await self.jobs.put("delayed", id="order-7", exist_ok=True)
         async with self.jobs.take() as job:
             await job.retry()
-        await self.jobs.put("dead", id="order-7")
+        await self.jobs.put("dead", id="order-7", exist_ok=True)
         self.assertEqual(await self.drain(self.jobs.dead_letters), [b"a"])
         await self.jobs.put("again", id="order-7")
         self.assertEqual(await self.drain(self.jobs), [b"again"])
@@ -53,7 +53,7 @@ class EnqueueTests(QueueCase):
         job_id, _ = await self.kv.batch(jobs.enqueue("d"), Get("{q}"))
         with self.assertRaises(DifferentTags):
             await self.kv.batch(jobs.enqueue("e"), Get("other"))
-        await jobs.put("the same", id=job_id)
+        await jobs.put("d", id=job_id)
         self.assertEqual(await self.drain(jobs), [b"a", b"d"])
 
     @simulated

@@ -83,13 +83,13 @@ class InspectionTests(QueueCase):
         self.assertEqual([await self.jobs.cancel(each) for each in ids], [1, 1, 1, 1, 0])
         with self.assertRaisesRegex(LockLost, "left the queue"):
             await job.done(Increment("n"))
-        self.assertEqual(await self.contents(), {})
+        self.assertEqual(await self.unmarked(), {})
 
     @simulated
     async def test_cancel_frees_the_id_of_half_a_job(self):
         await self.jobs.put("", id="x")
         await self.kv.delete_prefix("q:kvtwist-queue{q}:open:")
-        self.assertEqual((await self.jobs.cancel("x"), await self.contents()), (True, {}))
+        self.assertEqual((await self.jobs.cancel("x"), await self.unmarked()), (True, {}))
 
     @simulated
     async def test_a_delayed_job_is_found_without_a_search(self):

@@ -81,5 +81,5 @@ class JitterTests(QueueCase):
 
     @simulated
     async def test_a_rate_limited_api(self):
-        self.assertGreater(await self.dead_after_a_burst("plain"), 200)
-        self.assertEqual(await self.dead_after_a_burst("spread", jitter=0.5), 0)
+        self.assertGreater(await self.dead_after_a_burst("plain", jitter=0), 200)
+        self.assertEqual(await self.dead_after_a_burst("spread"), 0)

@@ -83,7 +83,7 @@ class QueueTests(QueueCase):
                 async with self.jobs.take():
                     raise ValueError
         await self.jobs.put("kills")
-        for _ in range(2):
+        for _ in range(4):
             client = self.new_client()
             await client.queue("q").take(ttl_seconds=1).take()
             await self.sleep(0)

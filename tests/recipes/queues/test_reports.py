@@ -47,7 +47,7 @@ class ProgressTests(QueueCase):
         for text in "23":
             with self.assertRaises(LockLost):
                 await job.progress(text)
-        self.assertEqual(await self.contents(), {})
+        self.assertEqual(await self.unmarked(), {})
 
     @simulated
     async def test_an_outage_neither_fails_nor_holds_up_the_job(self):
@@ -103,7 +103,7 @@ class FailTests(QueueCase):
             await self.jobs.cancel("a")
             with self.assertRaises(LockLost):
                 await job.fail("late")
-        self.assertEqual(await self.contents(), {})
+        self.assertEqual(await self.unmarked(), {})
 
 
 class RaiseErrorsTests(QueueCase):

@@ -59,8 +59,12 @@ class ResultTests(QueueCase):
                 await job.done(self.jobs.enqueue("", id="x"), result="first")
             self.assertEqual(await waiting, b"first")
             waiting = self.jobs.wait("x")
-            await end()
-            self.assertEqual((await waiting, await self.contents()), (None, {}))
+            if await end() is True:
+                with self.assertRaisesRegex(JobFailed, "was cancelled"):
+                    await waiting
+            else:
+                self.assertIsNone(await waiting)
+            self.assertEqual(await self.unmarked(), {})
 
     @simulated
     async def test_a_wrong_result_does_not_drop_the_job(self):
@@ -95,7 +99,7 @@ class LookupTests(QueueCase):
         await self.kv.put(key, "0" * 16 + "-ff78")
         self.assertEqual((await self.jobs.show("x")).value, b"a")
         await self.kv.delete(key)
-        self.assertEqual((await self.jobs.cancel("x"), await self.contents()), (True, {}))
+        self.assertEqual((await self.jobs.cancel("x"), await self.unmarked()), (True, {}))
 
     @simulated
     async def test_hints_take_no_room_of_the_program(self):
@@ -163,6 +167,6 @@ class PutTests(QueueCase):
             await self.jobs.put("a", Put("k", ""), id="x", exist_ok=False)
         for arguments, count in ((["a"], 0), (["b"], 1), (["a", Put("k", "")], 1)):
             with capturedLogs() as events:
-                self.assertEqual(await self.jobs.put(*arguments, id="x"), "x")
+                self.assertEqual(await self.jobs.put(*arguments, id="x", exist_ok=True), "x")
             self.assertEqual(sum("has dropped" in formatEvent(each) for each in events), count)
         self.assertIsNone(await self.kv.get("k"))

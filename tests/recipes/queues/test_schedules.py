@@ -129,6 +129,20 @@ class DeployTests(SynchronousTestCase):
         self.assertEqual(self.start("0 2 * * *", "01-02T03:05"), utc("01-02T03:00"))
         self.assertIsNone(self.start("0 3 * * *", "01-02T03:06"))
 
+    def test_a_replaced_schedule_fires_nothing_after_an_hour(self):
+        for cron in ("0 2 * * *", "0 0 1 2 *", "0 0 1 1 *"):
+            self.progress = None
+            self.start("0 3 * * *", "01-01T12:00")
+            self.assertIsNone(self.start(cron, "07-01T12:00"))
+            self.assertIsNone(self.look(cron, "07-01T12:00", "07-01T12:01").due)
+        self.progress = None
+        self.start("0 3 * * *", "01-01T12:00")
+        self.assertIsNone(self.start("0 2 * * *", "01-02T04:01"))
+
+    def test_the_current_schedule_fires_a_missed_time_however_late(self):
+        self.start("0 0 1 2 *", "01-01T12:00")
+        self.assertEqual(self.start("0 0 1 2 *", "08-01T12:00"), utc("02-01T00:00"))
+
     def test_a_new_function_keeps_to_its_announced_time(self):
         self.start("0 0 1 * *", "01-01T12:00")
         times, started = checked_schedule(lambda t: t + timedelta(minutes=1)), utc("01-20T00:00")

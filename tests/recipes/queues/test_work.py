@@ -37,7 +37,7 @@ class WorkTests(QueueCase):
             self.assertEqual((max(most), await self.contents()), (concurrency, {}))
 
     def test_default_pauses_span_an_hour(self):
-        jobs, times, network = self.kv.queue("q"), [], self.cluster.network
+        jobs, times, network = self.kv.queue("q", jitter=0), [], self.cluster.network
         jobs.work(lambda _: times.append(self.now) or 1 / 0)
         self.result(jobs.put("", id="x"))
         while len(times) < 5:  # only the cluster's wall clock goes on, as during an outage

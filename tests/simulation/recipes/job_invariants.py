@@ -130,6 +130,8 @@ def only_own_faults_bury(notes: Notes, plan: Plan) -> Iterator[str]:
             return "interrupted" if attempt.name in interrupted else "not counted"
         if plan.strict_attempts or is_once:
             return "failed"
+        if not attempt.is_suspect:
+            return "lost for free"
         return "lost in company" if _has_company(attempt, attempts) else "lost alone"
 
     for _, job, job_id in notes["dead letter"]:

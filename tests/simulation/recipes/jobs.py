@@ -12,7 +12,14 @@ from functools import partial
 from typing import Any
 
 from kvtwist.client import Condition, Increment
-from kvtwist.errors import ConditionsFailed, LockLost, OutcomeUnknown, Overloaded, Unavailable
+from kvtwist.errors import (
+    ConditionsFailed,
+    JobExists,
+    LockLost,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+)
 from tests.simulation.recipes.claims import claim_of
 
 QUEUES = FIRST, SECOND = "jobs", "mails"
@@ -82,7 +89,7 @@ class Jobs:
             is_once = name.endswith(STAGED) or random.random() < 0.3  # a second stage has one name
             when = [Condition(ORDERS + name, 0)] * is_once
             for _ in range(2):
-                with suppress(ConditionsFailed, *OUTAGES):
+                with suppress(ConditionsFailed, JobExists, *OUTAGES):
                     await self._put(name, delay, id=name, when=when)
                 await program.pause(0.1)
 

@@ -73,6 +73,7 @@ class Attempt:
         self.place = place
         self.id = shown(id_of(place))
         self.note = note
+        self.policy = source.policy_of(note)
         self.state = State.CLAIMING
         self.is_dead = False
         self.end_handler: Callable[[Event], None] = lambda _: None
@@ -84,7 +85,7 @@ class Attempt:
     def fire(self, event: Event) -> Action:
         """Make one step. An action that writes is left to the caller."""
         before = self.state
-        self.state, action = step(before, event, self.source.policy)
+        self.state, action = step(before, event, self.policy)
         if action is Action.REJECT:
             raise RuntimeError(f"the job {self.id!r} is done or given back already")
         if action is Action.END_HANDLER:
@@ -211,7 +212,7 @@ class Attempt:
 
     def foreseen_move(self, event: Event) -> Move | None:
         """The move that `end` would make, for the log."""
-        _, action = step(self.state, event, self.source.policy)
+        _, action = step(self.state, event, self.policy)
         return None if action in (Action.NOTHING, Action.REMOVE) else self._move(action, "")
 
     def is_last_failure(self, error: BaseException) -> bool:
@@ -230,7 +231,7 @@ class Attempt:
 
     async def set_alone(self, is_alone: bool) -> None:
         """Store whether the job runs alone. Under strict counting, its note always says so."""
-        is_fixed = self.state is State.CLAIMING or self.source.policy.is_strict
+        is_fixed = self.state is State.CLAIMING or self.policy.is_strict
         if is_fixed or self.note.is_alone == is_alone:
             return
         self.note = self.note._replace(is_alone=is_alone)
@@ -243,7 +244,7 @@ class Attempt:
 
     def _move(self, action: Action, cause: BaseException | str) -> Move:
         text = cause if isinstance(cause, str) else error_text(cause)
-        policy, now_seconds = self.source.policy, self.source.seconds()
+        policy, now_seconds = self.policy, self.source.seconds()
         move = next_move(action, self.note, policy, text, now_seconds, id_of(self.place))
         is_dead = move.is_dead or self.note.buried_after
         if is_dead and not move.note.traceback and not isinstance(cause, str):

@@ -1,9 +1,8 @@
 """Finds out which of the jobs in one process crashes it. A crash loses them all alike.
 
-1. A job's note says that it runs *alone* only while that is true. Only then does a crash count.
-2. Once two workers have wanted or run jobs at a time, the process says so of no job that begins,
-   except by rule 3. To take it back can fail: ``done`` may have locked the note.
-3. A *suspect*, which has lost several attempts in a row, is isolated: it waits until the other
+1. A job's note says that it runs *alone* only while that is true, and only if the job is a suspect.
+   Only then does a crash count, so a job's first crashes are free.
+2. A *suspect*, which has lost several attempts in a row, is isolated: it waits until the other
    jobs have ended, and none begins beside it. Both waits are bounded, because a job may itself wait
    for another.
 
@@ -12,8 +11,7 @@ Clients on different event loops know nothing of each other.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from math import inf
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
@@ -40,28 +38,13 @@ class RunningJob(Protocol):
 
 
 class RunningJobs:
-    """The jobs that one process runs or is claiming.
-
-    :ivar is_shared: rule 2.
-    """
+    """The jobs that one process runs or is claiming."""
 
     def __init__(self) -> None:
-        self.is_shared = False
-        self._seekers = 0
         self._jobs: dict[RunningJob, None] = {}
         self._suspect: RunningJob | None = None
         self._isolated_until_seconds = -inf
         self._waiting: Waiters[None] = Waiters()
-
-    @contextmanager
-    def seeking(self) -> Generator[None]:
-        """Note that a worker wants a job during the block."""
-        self.is_shared |= bool(self._seekers or self._jobs)
-        self._seekers += 1
-        try:
-            yield
-        finally:
-            self._seekers -= 1
 
     def is_isolating(self, kv: KV) -> bool:
         """Whether a suspect keeps other jobs from being claimed."""
@@ -73,8 +56,7 @@ class RunningJobs:
 
     def would_be_alone(self, note: Note, replaced: RunningJob | None) -> bool:
         """Whether a job with this note begins alone, if its claim finishes the job *replaced*."""
-        is_empty = all(each is replaced for each in self._jobs)
-        return is_empty and (note.lost >= SUSPECT_LOST or not self.is_shared)
+        return note.lost >= SUSPECT_LOST and all(each is replaced for each in self._jobs)
 
     def add(self, job: RunningJob) -> None:
         """Register a job before its claim is sent. No other may be in isolation."""

@@ -14,6 +14,7 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.commands import OPERATIONS_MAX
 from kvtwist.errors import (
     ConditionsFailed,
+    DiskFull,
     KvtwistError,
     NotDone,
     OutcomeUnknown,
@@ -28,14 +29,16 @@ from kvtwist.recipes.queues.inspection import (
     state_of,
     version_of_value,
 )
-from kvtwist.recipes.queues.model.layout import JOB, Layout, id_of
+from kvtwist.recipes.queues.model.layout import CANCELLED, JOB, Layout, id_of
 from kvtwist.recipes.queues.model.lifecycle import after_crash
 from kvtwist.recipes.queues.source import Source
 
 AT_ONCE: Final = OPERATIONS_MAX // 6
 """So many dead letters move in one batch: each has three deletes and three puts."""
 CANCELS_AT_ONCE: Final = OPERATIONS_MAX // 7
-"""So many jobs are cancelled in one batch: each has up to seven deletes."""
+"""So many jobs are cancelled in one batch: each has up to seven writes."""
+CANCELLED_SECONDS: Final = 86_400.0
+"""So long does ``wait`` know that a job was cancelled."""
 BATCH_BYTES: Final = 1 << 20
 """A batch ends once its jobs' values have this size: each replica reads a value to delete it."""
 BATCHES_IN_FLIGHT: Final = 4
@@ -84,7 +87,6 @@ async def retry_all(source: Source) -> int:
 
 
 async def cancel(source: Source, stored_id: bytes) -> bool:
-    kv = source.kv
     while version := await version_of_value(source, stored_id):
         found, data = await located(source, stored_id), source.layout.data(stored_id)
         if found is None and source.layout == source.layout.dead:
@@ -96,8 +98,10 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
         if found is not None and found.entry.job is not None:
             deletes = _deletes(found.layout, found.entry.place)
             when.append(Condition(found.entry.job.key, None))
+        # A new job with this id may replace the hint before a waiter has read it.
+        lasting = Put(source.layout.cancelled(stored_id), b"%d" % version, CANCELLED_SECONDS)
         with suppress(ConditionsFailed):
-            await kv.batch(*deletes, when=when)
+            await _write_marked(source, deletes, [_mark(source, stored_id), lasting], when)
             return True
     return False
 
@@ -205,7 +209,8 @@ class _Cancellation:
         deletes = [each for layout, place in jobs for each in _deletes(layout, place)]
         when = [Condition(key, None) for pair in keys for key in pair]
         try:
-            await self.source.kv.batch(*deletes, when=when)
+            marks = [_mark(self.source, id_of(place)) for _, place in jobs]
+            await _write_marked(self.source, deletes, marks, when)
             self.cancelled += len(jobs)
             return len(jobs)
         except ConditionsFailed as error:
@@ -245,6 +250,21 @@ def _is_too_large(error: KvtwistError) -> bool:
 def _deletes(layout: Layout, place: bytes) -> list[Delete]:
     """Return the writes that cancel the job at *place*."""
     return [*layout.remove(place), *layout.cleanup(place), Delete(layout.progress(id_of(place)))]
+
+
+def _mark(source: Source, stored_id: bytes) -> Put:
+    return Put(source.layout.hint(stored_id), CANCELLED, CANCELLED_SECONDS)
+
+
+async def _write_marked(
+    source: Source, deletes: Sequence[Delete], marks: Sequence[Put], when: Sequence[Condition]
+) -> None:
+    """Cancelling is how one frees a full disk, so it does without the marks if it must."""
+    marked = {each.key for each in marks}
+    try:
+        await source.kv.batch(*(e for e in deletes if e.key not in marked), *marks, when=when)
+    except DiskFull:
+        await source.kv.batch(*deletes, when=when)
 
 
 async def _move_in_parts(source: Source, jobs: Sequence[Found], counts: list[int]) -> None:

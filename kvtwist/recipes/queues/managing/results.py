@@ -13,7 +13,7 @@ from kvtwist.recipes.outages import (
     persist,
 )
 from kvtwist.recipes.queues.inspection import located, version_of_value
-from kvtwist.recipes.queues.model.layout import Layout, shown
+from kvtwist.recipes.queues.model.layout import CANCELLED, Layout, shown
 from kvtwist.recipes.queues.source import Source
 
 SEARCH_SECONDS: Final = 1.0
@@ -28,7 +28,7 @@ def read_result(source: Source, stored_id: bytes) -> Deferred[bytes | None]:
 def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferred[bytes | None]:
     """Return the result of a job once it has left. With *seconds* of 0, look once.
 
-    :raises JobFailed: when it is a dead letter.
+    :raises JobFailed: when it is a dead letter, or was cancelled.
     :raises TimeoutError: after *seconds*.
     """
     kv, source = source.kv, source._replace(layout=Layout(source.layout.prefix))
@@ -64,7 +64,7 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
         nonlocal outage
         try:
             await follow()
-            return await read_result(source, stored_id)
+            return await _result_unless_cancelled(source, stored_id, first_version)
         except KvtwistError as error:
             outage = error
             raise
@@ -72,6 +72,19 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
     # `persist` must not give up before the timer, or an outage would raise either of two errors.
     waiting = Deferred.fromCoroutine(persist(kv, result, kv.seconds() + 2 * seconds))
     return waiting.addTimeout(seconds, kv.reactor, late) if 0 < seconds < inf else waiting
+
+
+async def _result_unless_cancelled(source: Source, stored_id: bytes, version: int) -> bytes | None:
+    """:param version: of the job's value; 0 if the job had left before the wait."""
+    if (value := await read_result(source, stored_id)) is not None:
+        return value
+    kv, layout = source.kv, source.layout
+    hint = await kv.get(layout.hint(stored_id))
+    if hint is None or hint.value != CANCELLED:
+        mark = await kv.get(layout.cancelled(stored_id)) if version else None
+        if mark is None or mark.value != b"%d" % version:
+            return None
+    raise JobFailed(f"the job {shown(stored_id)!r} of {source.what} was cancelled")
 
 
 async def _until_deleted(source: Source, key: bytes, version: int) -> None:

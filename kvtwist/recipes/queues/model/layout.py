@@ -6,7 +6,8 @@
 ``open:DUE-ID:claim``      has a TTL, and names the worker. An empty one is a delay
 ``open:DUE-ID:note``       `kvtwist.recipes.queues.model.notes`
 ``dead:DUE-ID:...``        the same for a dead letter
-``due:ID``                 the job's place, unless that follows from its id
+``due:ID``                 the job's place, unless that follows from its id; or `CANCELLED`
+``cancelled:ID``           the version of a cancelled job's value, for those who wait for it
 ``result:ID``              the result of a job that is done, with a TTL
 ``progress:ID``            `kvtwist.recipes.queues.claiming.progress`
 ``worker:NAME``            `kvtwist.recipes.queues.managing.workers`
@@ -19,6 +20,10 @@ becomes of the other keys. Any other ``DUE`` only orders the jobs.
 
 A delay is also an empty claim, whose TTL is never too short. A stored job may have only that claim
 and no note. The place of such a job looks timed by chance, once in 4,096 times.
+
+What a producer says of a job (`Note.is_once`, `Note.put_digest`) must not expire, as the note of a
+new job can. So it is in the ``job`` key, as JSON that counts as no attempts, until the first claim
+or move takes it into the note.
 
 A stored job may have moved or left without its ``due`` key. So such a key is only a *hint*, and has
 a TTL unless its job is dead.
@@ -41,6 +46,8 @@ JOB: Final = b"job"
 CLAIM: Final = b"claim"
 NOTE: Final = b"note"
 TIMED: Final = 0xFFF
+CANCELLED: Final = b"cancelled"
+"""The hint of a cancelled job. So the next job with that id replaces the mark at no cost."""
 ID_BYTES_MAX: Final = 200
 NOTE_SECONDS: Final = 86_400.0
 """The note of a job that has never run outlives its delay by this. `is_delayed` reads that TTL."""
@@ -72,9 +79,14 @@ class Entry(NamedTuple):
     def read_note(self) -> Note:
         """A job that is put without a delay or a trace has none."""
         if self.note is not None:
-            return read_note(self.note.value)
-        is_new = not self.attempts and (self.claim is None or self.is_claimed)
-        return Note(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
+            note = read_note(self.note.value)
+        else:
+            is_new = not self.attempts and (self.claim is None or self.is_claimed)
+            note = Note(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
+        if self.job is None or not self.job.value.startswith(b"{"):
+            return note
+        said = read_note(self.job.value)
+        return note._replace(is_once=said.is_once, put_digest=said.put_digest)
 
     @property
     def has_delay(self) -> bool:
@@ -125,6 +137,9 @@ class Layout(NamedTuple):
     def hint(self, stored_id: bytes) -> bytes:
         """May be out of date."""
         return b"%sdue:%s" % (self.prefix, stored_id)
+
+    def cancelled(self, stored_id: bytes) -> bytes:
+        return b"%scancelled:%s" % (self.prefix, stored_id)
 
     def result(self, stored_id: bytes) -> bytes:
         return b"%sresult:%s" % (self.prefix, stored_id)

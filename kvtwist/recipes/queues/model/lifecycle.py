@@ -27,7 +27,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
 from kvtwist.recipes.queues.model.notes import LOST, Note
-from kvtwist.recipes.queues.model.policy import OUTAGE_PAUSE_SECONDS, Policy
+from kvtwist.recipes.queues.model.policy import OUTAGE_PAUSE_SECONDS, SUSPECT_LOST, Policy
 
 
 class State(Enum):
@@ -58,7 +58,8 @@ class Event(Enum):
 
     RETURN = auto()  # the program ends without an exception,
     FAILURE = auto()  # with an exception, by its time limit, or by give_back,
-    INTERRUPT = auto()  # by Ctrl-C, a cancellation, or a clean exit,
+    MISUSE = auto()  # by returning operations, which nothing commits,
+    INTERRUPT = auto()  # by Ctrl-C, a cancellation, a clean exit, or a crash that is free,
     STOP = auto()  # because work stops,
     LOSS = auto()  # because work has lost the claim although the cluster answers,
     OUTAGE = auto()  # or with errors that an outage of the queue's cluster has caused
@@ -94,6 +95,7 @@ _Row: TypeAlias = dict[Event, tuple[State, Action]]
 _ENDINGS: Final[_Row] = {
     Event.RETURN: (State.CLOSING, Action.COUNT),  # rule 1
     Event.FAILURE: (State.CLOSING, Action.COUNT),
+    Event.MISUSE: (State.CLOSING, Action.BURY),  # a retry would only repeat its other effects
     Event.INTERRUPT: (State.CLOSING, Action.RECORD),
     Event.STOP: (State.CLOSING, Action.RELEASE),
     Event.LOSS: (State.CLOSING, Action.COUNT_AS_CRASH),
@@ -179,6 +181,12 @@ def step(state: State, event: Event, policy: Policy) -> tuple[State, Action]:
     if is_uncounted and policy.is_strict and state is not State.CLAIMED:  # rule 3
         event = Event.FAILURE
     return TRANSITIONS[state].get(event, (state, Action.NOTHING))
+
+
+def child_crash_event(note: Note) -> Event:
+    """Return the event of a job whose child process has died. It had that process to itself, so
+    it needs no isolation, and each crash after the free ones is a failure."""
+    return Event.INTERRUPT if note.lost + note.interrupted < SUSPECT_LOST else Event.FAILURE
 
 
 class Move(NamedTuple):

@@ -14,15 +14,18 @@ class Note(NamedTuple):
     :ivar attempt: the number of attempts when the note was written.
     :ivar counted: those that count towards ``attempts_max``.
     :ivar lost: those that were lost since the last failure.
-    :ivar is_alone: the running attempt is the only job of its process, or is counted strictly.
-        Either way it counts if it is lost.
+    :ivar is_alone: the running attempt is an isolated suspect, or is counted strictly. Either way
+        it counts if it is lost.
     :ivar worker: the name of the last claim.
     :ivar buried_after: so many attempts had a dead letter.
-    :ivar interrupted: the attempts that Ctrl-C, a cancellation or a clean exit has ended.
+    :ivar interrupted: the attempts that Ctrl-C, a cancellation or a clean exit has ended, and the
+        crashes of child processes that have not counted.
     :ivar traceback: of `error`. Only dead letters have one, because workers scan the other notes.
     :ivar due_at: the due time, if the program has named it. It is kept even if a clock was wrong.
     :ivar delay_seconds: of the latest delay. It tells when a due time was computed.
     :ivar traceparent: with `tracestate`, the W3C context of the span that has put the job.
+    :ivar is_once: the producer has declared that the job runs at most once.
+    :ivar put_digest: of the operations of the ``put`` that has chosen the job's id, if it had any.
     """
 
     attempt: int = 0
@@ -42,6 +45,8 @@ class Note(NamedTuple):
     due_at: float = 0.0
     traceparent: str = ""
     tracestate: str = ""
+    is_once: bool = False
+    put_digest: str = ""
 
     def encoded(self) -> bytes:
         fields = {name: value for name, value in zip(self._fields, self, strict=True) if value}

@@ -14,12 +14,13 @@ from kvtwist.recipes.arguments import checked_count
 from kvtwist.recipes.queues.model.notes import Note
 
 ATTEMPTS_MAX: Final = 5
+JITTER: Final = 0.5
 TAKE_PAUSES_SECONDS: Final = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
 WORK_PAUSES_SECONDS: Final = (5.0, 60.0, 600.0, 3600.0)
 OUTAGE_PAUSE_SECONDS: Final = 5.0
 PAUSES_MAX: Final = 1000
 SUSPECT_LOST: Final = 2
-"""A job that has lost so many attempts in a row runs alone."""
+"""So many crashes of a job do not count. After so many in a row, it runs alone."""
 UNCOUNTED_SPARE: Final = 8
 """A job is a dead letter after so many lost or interrupted attempts beyond ``attempts_max``."""
 
@@ -40,6 +41,11 @@ class Policy(NamedTuple):
     def is_strict(self) -> bool:
         """Whether each attempt that has begun counts, unless the program releases the job."""
         return self.attempts_max == 1 if self.strict_attempts is None else self.strict_attempts
+
+    @property
+    def is_once(self) -> bool:
+        """Whether it says "at most once", which the queue's new jobs then carry to any worker."""
+        return self.attempts_max == 1 and self.strict_attempts is True
 
     def is_spent(self, note: Note) -> bool:
         """Whether the job has had its last attempt."""
@@ -73,7 +79,7 @@ def checked_policy(
     attempts_max: int | None,
     backoff: Duration | Iterable[Duration] | None,
     strict_attempts: bool | None,
-    jitter: float = 0.0,
+    jitter: float = JITTER,
 ) -> Policy:
     most = inf if attempts_max is None else checked_count("attempts_max", attempts_max, 10**9)
     if not isinstance(strict_attempts, bool | None):

@@ -9,15 +9,19 @@ Rule 3: the key also holds the next time that any process expects. Times from th
     its schedule is new, and a deploy must not fire it for the past.
 Rule 4: a *skipped* time is settled as in rule 1, but without a job. The key still names the last
     job. A stored key may lack the count of such times.
+Rule 5: if the key describes another schedule, a time before the process has started gets a job only
+    within `CHANGE_GRACE`. That is enough for a deploy, and revives nothing that was retired.
 """
 
 from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvtwist.recipes.queues.scheduling.times import Times
+
+CHANGE_GRACE: Final = timedelta(hours=1)
 
 
 class Progress(NamedTuple):
@@ -84,9 +88,11 @@ def plan(
         wake = times.after(started)
         return Plan(Progress(started, wake, None, times.text), None, wake)
     settled = max(stored.last, min(started, stored.next - timedelta.resolution))  # rule 3
+    if stored.text != times.text:
+        settled = max(settled, min(started, now - CHANGE_GRACE))  # rule 5
     latest, wake = times.around(stored.last, max(now, settled))
     due = latest if latest is not None and latest > settled else None
-    if due is None and is_first and stored.last < stored.next <= now:
+    if due is None and is_first and max(stored.last, now - CHANGE_GRACE) < stored.next <= now:
         due = stored.next  # the schedule before a deploy has missed it
         _, wake = times.around(due, now)
     if due is not None:

@@ -166,7 +166,10 @@ class Scheduler:
         operations: list[Operation] = [Put(self._key, progress.encoded())]
         if due is not None:
             id = stored(job_id(name, due))
-            operations.append(Enqueue(source.whole, value, id, 0.0, _commit=commit_jobs))
+            is_once = source.policy.is_once
+            operations.append(
+                Enqueue(source.whole, value, id, 0.0, None, is_once, _commit=commit_jobs)
+            )
         # Or all jobs would join the trace that was current at the start.
         await Context().run(commit_jobs, source.kv, "batch", operations, when, None)
 

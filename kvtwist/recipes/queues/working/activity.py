@@ -22,7 +22,7 @@ class Activity:
     job_seconds: float = 0.0
 
     def count(self, attempt: Attempt, ending: Event, seconds: float) -> None:
-        if ending is Event.FAILURE or attempt.error_type:
+        if ending in (Event.FAILURE, Event.MISUSE) or attempt.error_type:
             self.failed += 1
         elif ending is Event.RETURN and not attempt.is_put_back:
             self.finished += 1

@@ -15,7 +15,7 @@ from kvtwist.api.operations import Operation
 from kvtwist.recipes.queues.claiming.attempt import Attempt
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import as_failure
-from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.recipes.queues.model.lifecycle import Event, child_crash_event
 from kvtwist.recipes.queues.working import stacks
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
@@ -27,12 +27,14 @@ class Running(NamedTuple):
     """One call of a handler. *interrupt* asks it to end, which a thread never does.
 
     *stack* says where the handler was interrupted, once its slot has abandoned it.
+    If it *is_child*, a `ChildProcessError` means that its process has died.
     """
 
     result: Deferred[Any]
     interrupt: Callable[[], object]
     is_thread: bool = False
     stack: Callable[[], stacks.Stack] = list
+    is_child: bool = False
 
 
 Start: TypeAlias = Callable[[Job], Running]
@@ -77,7 +79,7 @@ def supervise(
 
     def has_returned(result: object) -> None:
         returned.callback(None)
-        end(_ending_of(attempt, result))
+        end(_ending_of(attempt, result, running.is_child))
 
     ending: Deferred[Ending] = Deferred(lambda _: end(Ending(Event.STOP, WORKER_STOPS)))
     returned: Deferred[None] = Deferred()
@@ -88,12 +90,12 @@ def supervise(
     return ending, returned
 
 
-def _ending_of(attempt: Attempt, result: object) -> Ending:
+def _ending_of(attempt: Attempt, result: object, is_child: bool) -> Ending:
     if isinstance(result, Operation):
-        attempt.source.kv.links.log.report(
-            f"the handler of {attempt.source.what}",
-            f"has returned {type(result).__name__}(...), which is ignored: pass it to job.done",
-        )
+        text = f"the handler has returned {type(result).__name__}(...), which nothing commits"
+        return Ending(Event.MISUSE, TypeError(f"{text}: pass it to job.done"))
+    if is_child and isinstance(result, Failure) and isinstance(result.value, ChildProcessError):
+        return Ending(child_crash_event(attempt.note), result.value)
     error = result.value if isinstance(result, Failure) else attempt.ignored_error()
     if error is None:
         return Ending(Event.RETURN)
@@ -102,14 +104,15 @@ def _ending_of(attempt: Attempt, result: object) -> Ending:
 
 
 def check_result(result: object) -> Operation | None:
-    """Return what a handler has returned, if that is an operation.
+    """Return what a handler has returned, if that is an operation, or the first one of a list.
 
     :raises TypeError: when it is what would do the handler's work, if anybody ran it.
     """
     if isawaitable(result) or isgenerator(result) or isasyncgen(result):
         getattr(result, "close", lambda: None)()
         raise TypeError(f"the handler has returned a {type(result).__name__}, which nothing runs")
-    return result if isinstance(result, Operation) else None
+    results = result if isinstance(result, list | tuple) else [result]
+    return next((each for each in results if isinstance(each, Operation)), None)
 
 
 def twisted_start(

@@ -105,17 +105,16 @@ async def next_job(
     """:raises QueueEmpty: at *end_seconds*."""
     kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv)
     where = Where(kv, source.layout, source.known.clock)
-    with running.seeking():
-        while True:
-            await running.wait_while_isolating(kv)
-            source.register()
-            until_seconds = min(end_seconds, kv.seconds() + INDEX_SECONDS)
-            entry = await finder.find(where, until_seconds, is_patient)
-            if entry is None:
-                if until_seconds == end_seconds:
-                    raise QueueEmpty(f"{source.what} has no free job")
-            elif attempt := await _try(source, entry, ttl_seconds, None):
-                return attempt
+    while True:
+        await running.wait_while_isolating(kv)
+        source.register()
+        until_seconds = min(end_seconds, kv.seconds() + INDEX_SECONDS)
+        entry = await finder.find(where, until_seconds, is_patient)
+        if entry is None:
+            if until_seconds == end_seconds:
+                raise QueueEmpty(f"{source.what} has no free job")
+        elif attempt := await _try(source, entry, ttl_seconds, None):
+            return attempt
 
 
 async def next_job_after(finished: Attempt, ttl_seconds: float) -> Attempt | None:
@@ -144,7 +143,7 @@ async def _try(
     try:
         if running.is_isolating(kv):
             return None
-        if source.policy.is_spent(note):  # its last worker has died
+        if source.policy_of(note).is_spent(note):  # its last worker has died
             burying = source.layout.bury(entry.place, note)
             await kv.batch(*burying, when=_unchanged(source, entry))
             reason = note.error or "its attempts are used up"
@@ -170,7 +169,7 @@ def _settled(source: Source, entry: Entry) -> Note:
     is_running = note.is_running and note.attempt == entry.attempts
     if is_running and note.worker in source.known.finder.unanswered:
         return note.released()
-    return after_crash(note, entry.attempts, source.policy, source.seconds())
+    return after_crash(note, entry.attempts, source.policy_of(note), source.seconds())
 
 
 def _unchanged(source: Source, entry: Entry) -> list[Condition]:
@@ -189,7 +188,7 @@ async def _claim(
     :raises ConditionsFailed: when another worker was faster.
     """
     running = running_jobs(source.kv)
-    is_alone = source.policy.is_strict or running.would_be_alone(before, finished)
+    is_alone = source.policy_of(before).is_strict or running.would_be_alone(before, finished)
     note = before.begun(unique_name().decode(), is_alone, source.seconds())
     attempt = Attempt(source, entry.place, note)
     if source.first_write is not None and not (before.worker or before.attempt):

@@ -345,7 +345,7 @@ class Worker:
             await slot.abandon(returned, limit_at_seconds)
             if isinstance(ending.cause, TimeoutError):
                 ending.cause.__cause__ = as_cause(running.stack())
-        elif attempt.is_worker_stopping() and ending.event is not Event.RETURN:
+        elif attempt.is_worker_stopping() and ending.event not in (Event.RETURN, Event.MISUSE):
             # The signal or the cancellation may have reached the handler, or its subprocess.
             cause = ending.cause
             how = (
