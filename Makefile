@@ -77,7 +77,7 @@ DJANGO := $(VENV)/django
 BACKPORT := $(VENV)/django-backport
 NO_TASKS := $(VENV)/django-without-tasks
 CONTRACT := -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin -o kvtwist_autouse=true \
-	tests/django_tasks/contract.py
+	tests/django_tasks/contract.py tests/django_tasks/outbox.py
 test-django: $(DJANGO)/installed $(BACKPORT)/installed $(NO_TASKS)/installed ## test the task backend on Django 6, and on 5.2 with the backport
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(BACKPORT)/bin/python $(DJANGO)/bin/python $(CONTRACT)
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(DJANGO)/bin/python $(BACKPORT)/bin/python $(CONTRACT)
@@ -89,13 +89,14 @@ test-django: $(DJANGO)/installed $(BACKPORT)/installed $(NO_TASKS)/installed ## 
 $(DJANGO)/installed: setup.py pyproject.toml
 	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(DJANGO)
 	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
-		--no-compile --editable . 'django==6.*' freezegun pytest-django opentelemetry-sdk
+		--no-compile --editable . 'django==6.*' freezegun pytest-django opentelemetry-sdk 'psycopg[binary]'
 	@touch $@
 
 $(BACKPORT)/installed: setup.py pyproject.toml
 	@$(BACKPORT)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(BACKPORT)
 	@$(BACKPORT)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
-		--no-compile --editable . 'django==5.2.*' 'django-tasks==0.12.*' freezegun pytest opentelemetry-sdk
+		--no-compile --editable . 'django==5.2.*' 'django-tasks==0.12.*' freezegun pytest opentelemetry-sdk \
+		'psycopg[binary]'
 	@touch $@
 
 $(NO_TASKS)/installed: setup.py pyproject.toml

@@ -11,28 +11,26 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from unittest import SkipTest
 
 import django
 import pytest
-from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
-from django.db import transaction
-from django.test import TestCase, override_settings
+from django.test import override_settings
 from freezegun import freeze_time
 from opentelemetry.sdk.trace import TracerProvider
 
-from kvtwist.blocking import Job, Queue
+from kvtwist.blocking import Job
 from kvtwist.blocking.log import thread_log
 from kvtwist.django.management.commands import kvworker
-from kvtwist.django.tasks import KvtwistBackend, commits, loops
+from kvtwist.django.tasks import KvtwistBackend, loops
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.records import Call, encoded, read_history
-from kvtwist.errors import DiskFull, JobFailed, LockLost, OutcomeUnknown, TooLarge
+from kvtwist.errors import DiskFull, JobFailed, LockLost, TooLarge
 from kvtwist.otel import Telemetry
 from kvtwist.testing.processes import Processes
 from tests.django_tasks import framework
@@ -55,7 +53,6 @@ with pytest.MonkeyPatch.context() as patch:
     patch.setenv("DJANGO_SETTINGS_MODULE", SETTINGS)
     django.setup()
 shop = import_module("tests.django_tasks.shop")
-late_echo = shop.echo.using(backend="committing")
 
 
 def drain(*arguments):
@@ -245,16 +242,42 @@ def test_a_dead_letter_outlives_its_history(kvtwist_client):
 
 def test_a_crash_is_retried(start_worker, kvtwist_client):
     result = shop.act.using(backend="retrying").enqueue("raise", "crash", "return")
-    assert start_worker("--backend=retrying", "--claim-ttl=3").wait() == -signal.SIGKILL
-    second = start_worker("--backend=retrying")
+    assert (
+        start_worker("--backend=retrying", "--claim-ttl=3", "--pool=thread").wait()
+        == -signal.SIGKILL
+    )
+    second = start_worker("--backend=retrying", "--pool=thread")
     kvtwist_client.queue("r:default").wait(job_id(result), timeout_seconds=60)
     assert outcome(result) == ("SUCCESSFUL", 3, [shop.SoldOut, LockLost])
     assert result.worker_ids[2].endswith(f":{second.pid}")
 
 
-def test_a_crash_in_the_last_attempt(start_worker, jobs):
-    result = shop.act.enqueue("crash")
-    assert start_worker("default", "--claim-ttl=3").wait() == -signal.SIGKILL
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_by_default_a_killed_worker_fails_no_task(pool, start_worker, jobs):
+    result = shop.act.enqueue("hang", "return")
+    worker = start_worker("default", "--claim-ttl=3", f"--pool={pool}")
+    worker.wait_for("the task hangs")
+    worker.kill()
+    start_worker("default")
+    jobs.wait(job_id(result), timeout_seconds=60)
+    assert outcome(result) == ("SUCCESSFUL", 2, [LockLost])
+
+
+def test_by_default_two_crashes_of_a_child_are_free_but_no_exception(start_worker, jobs):
+    lucky = shop.act.enqueue("crash", "crash", "return")
+    raising = shop.act.enqueue("crash", "raise", "return")
+    start_worker("default")
+    jobs.wait(job_id(lucky), timeout_seconds=60)
+    with pytest.raises(JobFailed):
+        jobs.wait(job_id(raising), timeout_seconds=60)
+    assert outcome(lucky) == ("SUCCESSFUL", 3, [JobFailed, JobFailed])
+    assert outcome(raising) == ("FAILED", 2, [JobFailed, shop.SoldOut])
+
+
+def test_a_crash_in_a_strict_attempt(start_worker, jobs):
+    result = shop.act.using(backend="strict").enqueue("crash")
+    worker = start_worker("--backend=strict", "--claim-ttl=3", "--pool=thread")
+    assert worker.wait() == -signal.SIGKILL
     start_worker()
     with pytest.raises(JobFailed):
         jobs.wait(job_id(result), timeout_seconds=60)
@@ -361,6 +384,45 @@ def test_run_after(zone, jobs):
         assert jobs.show(job_id(future)).due_at == pytest.approx(times[1].timestamp(), abs=0.1)
 
 
+@pytest.mark.parametrize("zone", [UTC, None])
+def test_run_after_a_duration_counts_from_the_enqueue(zone, jobs):
+    with override_settings(USE_TZ=zone is not None):
+        task = shop.echo.using(run_after=timedelta(hours=1))
+        before, result, after = datetime.now(zone), task.enqueue(), datetime.now(zone)
+        run_after = shop.echo.get_result(result.id).task.run_after
+        assert before <= run_after - timedelta(hours=1) <= after
+        assert jobs.show(job_id(result)).state == "delayed"
+        with pytest.raises(InvalidTask, match="priority"):
+            task.using(priority=1)
+        with pytest.raises(InvalidTask, match="datetime or timedelta, not int"):
+            task.using(run_after=60)
+
+
+@pytest.mark.skipif(django.VERSION >= (6,), reason="needs the backport")
+def test_the_backport_may_give_its_exceptions_the_names_of_django():
+    program = """
+from django.conf import settings
+settings.configure()
+from django_tasks import exceptions
+for name in "InvalidTask", "InvalidTaskBackend":
+    kind = vars(exceptions)[name] = vars(exceptions).pop(f"{name}Error")
+    kind.__name__ = kind.__qualname__ = name
+from kvtwist.django.tasks.framework import stored_error_path, tasks
+assert tasks.exceptions.InvalidTaskBackend is exceptions.InvalidTaskBackend
+assert stored_error_path(exceptions.InvalidTask) == "django.tasks.exceptions.InvalidTask"
+"""
+    subprocess.run((sys.executable, "-c", program), check=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "name"), [({}, "staging:django:default"), ({"prefix": "django:"}, "django:default")]
+)
+def test_the_prefix_of_the_site_precedes_only_the_default_prefix(options, name, kvtwist_client):
+    with override_settings(KVTWIST_PREFIX="staging:"), with_backend(OPTIONS=options):
+        result = shop.echo.enqueue()
+    assert [each.id for each in kvtwist_client.queue(name).list()] == [job_id(result)]
+
+
 def test_what_cannot_be_enqueued(jobs):
     for change in ({"priority": 1}, {"queue_name": "other"}, {"run_after": datetime.now()}):
         with pytest.raises(InvalidTask):
@@ -444,12 +506,13 @@ def put_unknown(jobs):
         yield put
 
 
-def test_an_unknown_task_fails_by_default_and_names_the_option(jobs, put_unknown):
-    job = put_unknown()
+def test_by_default_an_unknown_task_fails_after_15_minutes(jobs, put_unknown):
+    young, old = put_unknown(899), put_unknown(900)
     drain()
-    assert jobs.show(job).state == "dead"
+    assert (jobs.show(young).attempts, jobs.show(young).error) == (0, None)
+    assert jobs.show(old).state == "dead"
     assert re.search(
-        "InvalidTask(Error)?: cannot import.*unknown_task_seconds", jobs.show(job).error
+        "InvalidTask(Error)?: cannot import.*unknown_task_seconds", jobs.show(old).error
     )
 
 
@@ -659,137 +722,6 @@ def test_a_task_runs_in_the_trace_that_has_enqueued_it():
     assert {*map(returned, results)} == {str(request.context.trace_id)}
 
 
-def test_a_job_waits_for_the_commit(jobs, sent):
-    with transaction.atomic():
-        result = late_echo.enqueue(arguments := ["as enqueued"])
-        arguments.clear()
-        by_default = shop.echo.enqueue()
-        in_an_hour = late_echo.using(run_after=datetime.now(UTC) + timedelta(hours=1)).enqueue()
-        of_a_coroutine = async_to_sync(late_echo.aenqueue)()
-        assert ([each.id for each in jobs.list()], len(sent)) == ([job_id(by_default)], 1)
-        with pytest.raises(TaskResultDoesNotExist):
-            result.refresh()
-        with pytest.raises(TypeError):
-            late_echo.enqueue({1})
-    assert (jobs.count(), len(sent)) == (4, 4)
-    drain()
-    assert (returned(result), returned(of_a_coroutine)) == ([[["as enqueued"]], {}], [[], {}])
-    assert outcome(in_an_hour)[0] == "READY"
-
-
-def test_a_rollback_drops_only_its_jobs(jobs):
-    with suppress(shop.SoldOut), transaction.atomic():
-        late_echo.enqueue()
-        raise shop.SoldOut
-    with transaction.atomic():
-        kept = [late_echo.enqueue()]
-        with suppress(shop.SoldOut), transaction.atomic():
-            late_echo.enqueue()
-            raise shop.SoldOut
-        with transaction.atomic():
-            kept.append(late_echo.enqueue())
-    assert [each.id for each in jobs.list()] == [*map(job_id, kept)]
-
-
-@pytest.mark.parametrize(("outer", "inner"), [("default", "second"), ("second", "default")])
-def test_a_job_waits_for_all_databases(outer, inner, jobs):
-    for failing in (outer, inner, None):
-        with transaction.atomic(outer):
-            with transaction.atomic(inner):
-                late_echo.enqueue()
-                transaction.set_rollback(failing == inner, inner)
-            transaction.set_rollback(failing == outer, outer)
-            assert jobs.count() == 0
-        assert jobs.count() == (failing is None)
-
-
-def test_without_a_commit_to_wait_for_a_job_is_stored_at_once(jobs, monkeypatch):
-    with transaction.atomic("manual"):
-        late_echo.enqueue()
-        assert jobs.count() == 1
-    transaction.rollback("manual")
-    monkeypatch.setattr(type(django.db.connections["default"]), "ensure_connection", None)
-    late_echo.enqueue()
-    assert jobs.count() == 2
-
-
-def test_a_test_case_can_run_the_store(jobs):
-    with transaction.atomic():
-        with TestCase.captureOnCommitCallbacks(execute=True):
-            late_echo.enqueue()
-        transaction.set_rollback(True)
-    assert jobs.count() == 1
-
-
-@pytest.fixture
-def failing_puts(monkeypatch):
-    """Each put takes the time and raises the error of the next pair, on a virtual clock."""
-
-    def put(queue, *arguments, **keywords):
-        if not failures:
-            return real_put(queue, *arguments, **keywords)
-        seconds, error = failures.pop(0)
-        now[0] += seconds
-        raise error
-
-    failures, now, real_put = [], [0.0], Queue.put
-    monkeypatch.setattr(Queue, "put", put)
-    monkeypatch.setattr(commits, "real_seconds", lambda: now[0])
-    return failures
-
-
-def test_a_failed_store_is_logged_and_one_commit_has_one_timeout(jobs, failing_puts, caplog):
-    failing_puts += [(0, DiskFull("full")), (30, OutcomeUnknown("no answer"))]
-    with transaction.atomic():
-        results = [late_echo.enqueue() for _ in range(3)]
-        transaction.on_commit(lambda: shop.calls.append("later callback"))
-    assert (jobs.count(), shop.calls.pop()) == (0, "later callback")
-    assert {(each.name, each.levelname) for each in caplog.records} == {("kvtwist", "ERROR")}
-    fates = "was not", "may not have been", "was not"
-    for result, fate, line in zip(results, fates, caplog.messages, strict=True):
-        assert f"{shop.echo.module_path} with the id {result.id} {fate} stored" in line
-    failing_puts.append((0, DiskFull("full")))
-    with transaction.atomic():  # the next commit tries again, also after a quick refusal
-        results = late_echo.enqueue(), late_echo.enqueue()
-    assert [each.id for each in jobs.list()] == [job_id(results[1])]
-
-
-def test_an_outage_is_in_the_log_of_a_site_in_production():
-    program = f"""
-import django
-from django.conf import settings
-from {SETTINGS} import DATABASES, TASKS
-settings.configure(DATABASES=DATABASES, TASKS=TASKS, KVTWIST={{"timeout_seconds": 1}})
-django.setup()
-from tests.django_tasks import shop
-with django.db.transaction.atomic():
-    print(*(shop.echo.using(backend="committing").enqueue().id for _ in range(5)))
-"""
-    with closing(Processes()) as not_started:
-        variables = {name: value for name, value in os.environ.items() if "KVTWIST" not in name}
-        variables["KVTWIST_PEERS"] = not_started.peers
-        command = sys.executable, "-c", program
-        ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
-    assert re.findall(r"with the id (\S+) was not stored", ended.stderr) == ended.stdout.split()
-    assert ended.stderr.count("have used up the timeout\n") == 4
-
-
-@pytest.mark.parametrize("backend", ["retrying", "keeping"])
-@pytest.mark.parametrize(
-    "task", [shop.enqueue_in_a_transaction, shop.async_enqueue_in_a_transaction]
-)
-def test_a_failed_store_fails_the_task_that_has_enqueued(task, backend, failing_puts, jobs, caplog):
-    result = task.using(backend=backend).enqueue()
-    failing_puts.append((0, TooLarge("too large")))
-    drain(f"--backend={backend}")
-    if backend == "retrying":
-        assert (*outcome(result), jobs.count()) == ("SUCCESSFUL", 2, [TooLarge], 1)
-    else:
-        assert outcome(result) == ("FAILED", 1, [TooLarge])
-    assert not commits.is_in_task.get()
-    assert f"the task {shop.echo.module_path} with the id" in caplog.text
-
-
 @pytest.mark.parametrize(
     ("argument_size", "value_size", "keeps_arguments", "pool"),
     [
@@ -807,12 +739,6 @@ def test_a_large_result_repeats_no_task(
     assert (*outcome(result), len(result.return_value)) == ("SUCCESSFUL", 1, [], value_size)
     assert (len(result.args), kvtwist_client.get("runs").value) == (2 * keeps_arguments, b"1")
     assert [b":result:" in each.key for each in kvtwist_client.scan("r:")] == [True]
-
-
-def test_large_arguments_can_wait_for_the_commit(jobs):
-    with transaction.atomic():
-        late_echo.enqueue("x" * 5_000_000)
-    assert jobs.count() == 1
 
 
 @pytest.mark.parametrize(
@@ -891,8 +817,8 @@ def test_the_other_django_runs_these_jobs(start_worker):
     assert outcome(invalid) == ("FAILED", 1, [InvalidTask])
 
 
-def test_jitter(jobs):
-    with with_backend(OPTIONS={"attempts_max": 2, "backoff": 1000, "jitter": 0.5}):
+def test_retries_have_jitter(jobs):
+    with with_backend(OPTIONS={"attempts_max": 2, "backoff": 1000}):
         results = [shop.act.enqueue("raise") for _ in range(10)]
         drain()
     pauses = [each.due_at - each.failed_at for each in map(jobs.show, map(job_id, results))]

@@ -162,9 +162,14 @@ def produce(what, *_):
 
 
 @task
+def count(name):
+    shared_client().increment(f"runs:{name}")
+
+
+@task
 def enqueue_in_a_transaction():
     with transaction.atomic():
-        echo.using(backend="committing").enqueue()
+        count.enqueue("inner")
 
 
 @task
