@@ -27,7 +27,7 @@ logging.basicConfig(stream=sys.stdout, format="%(levelname)s")
 reports, changed = [], threading.Semaphore(0)
 with Client(on_call=report) as kv, kv.mirror("m/", on_change=lambda _: changed.release()):
     for value in "ab":
-        kv.queue("q").put(value, id="same")
+        kv.queue("q").put(value, id="same", exist_ok=True)
         kv.put("m/key", value)
         assert changed.acquire(timeout=10)
         time.sleep(1.2)  # the threads become idle

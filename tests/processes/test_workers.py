@@ -6,7 +6,7 @@ import time
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.blocking import Client
+from kvtwist.blocking import Client, Get
 from tests import releases
 from tests.processes.nodes import SECONDS_MAX, Processes
 
@@ -161,7 +161,8 @@ class WorkerTests(SynchronousTestCase):
     def test_beside_the_last_release(self):
         """Each release alone finishes the other's delayed job, and then both put and work."""
         old = releases.of_last("python")
-        self.jobs.put(f"first {time.time() + 3}", id="order-7", delay_seconds=3)
+        marked = self.kv.queue("q", attempts_max=1, strict_attempts=True)  # which that ignores
+        marked.put(f"first {time.time() + 3}", Get("k"), id="order-7", delay_seconds=3)
         programs = [self.start(MIXED, "old", old)]
         self.until(lambda: self.kv.get("effect:first"))
         programs += [self.start(MIXED, "new"), self.start(MIXED, "also-old", old)]
