@@ -298,11 +298,11 @@ def test_the_process_pool(start_worker):
         drain("--pool=process")
 
 
-@pytest.mark.parametrize("option", ["--backend=keeping", "--pool=process"])
+@pytest.mark.parametrize("option", ["--backend=keeping --pool=thread", "--pool=process"])
 def test_async_tasks_share_a_connection_but_no_context(option, start_worker):
     results = [shop.share_a_connection.enqueue(name) for name in "abc"]
     slot = shop.slot.enqueue()
-    assert start_worker("default", "--until-empty", option).wait() == 0
+    assert start_worker("default", "--until-empty", *option.split()).wait() == 0
     assert [*map(returned, results)] == [[name, None, returned(slot)] for name in "abc"]
 
 
@@ -342,7 +342,7 @@ def test_threads_close_each_event_loop_by_default():
 
 
 def test_one_slot_keeps_its_thread_beside_many_schedules(start_worker):
-    worker = start_worker("--backend=busy")
+    worker = start_worker("--backend=busy", "--pool=thread")
     worker.wait_for(r"(?s:on thread \d+\..*?){5}")
     assert len({*re.findall(r"on thread \d+\.", worker.output)}) == 1
 
@@ -645,7 +645,11 @@ def test_bad_arguments(argument, message):
 
 @pytest.mark.parametrize(
     ("arguments", "language"),
-    [("default", "de"), ("--concurrency=4", "en-us"), ("default --pool=process", "de")],
+    [
+        ("default", "de"),
+        ("--concurrency=4 --pool=thread", "en-us"),
+        ("default --pool=thread", "de"),
+    ],
 )
 def test_each_task_gets_what_the_import_of_its_module_sets(arguments, language, jobs, start_worker):
     ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(4)]
@@ -657,6 +661,25 @@ def test_each_task_gets_what_the_import_of_its_module_sets(arguments, language, 
     assert warned == ([] if language == "de" else ["Django's active language"])
 
 
+@pytest.mark.parametrize("options", [(), ("--pool=thread",)])
+def test_no_second_task_gets_a_mutable_object_of_a_late_import(options, jobs, start_worker):
+    call = encoded(Call("tests.django_tasks.cart.add", ["fig"], {}))
+    first, second = jobs.put(call), jobs.put(call)
+    worker = start_worker("default", "--until-empty", *options)
+    assert worker.wait() == 1, worker.output
+    assert re.search(r"CommandError: .* variables: cart\. .*--empty-context", worker.output)
+    assert jobs.result(first).count(b"fig") == 2  # its argument, and its return value
+    assert (jobs.show(second).state, jobs.show(second).attempts) == ("waiting", 0)
+
+
+def test_tasks_run_in_children_by_default(start_worker):
+    result = shop.act.enqueue("hang")
+    worker = start_worker("default", "--job-timeout=2", "--until-empty")
+    assert worker.wait() == 0, worker.output
+    assert outcome(result) == ("FAILED", 1, [TimeoutError])
+    assert "runs on" not in worker.output
+
+
 def test_a_project_without_a_time_zone(jobs):
     with override_settings(USE_TZ=False, TIME_ZONE=None):
         result = shop.trace_id.enqueue()
@@ -666,7 +689,10 @@ def test_a_project_without_a_time_zone(jobs):
 
 def test_keep_context(jobs, start_worker):
     ids = [jobs.put(encoded(Call("tests.django_tasks.money.price", [], {}))) for _ in range(2)]
-    assert start_worker("--until-empty", "--keep-context", "--no-watchdog").wait() == 0
+    assert (
+        start_worker("--until-empty", "--keep-context", "--pool=thread", "--no-watchdog").wait()
+        == 0
+    )
     assert b"2.66 fr" in jobs.result(ids[1])
 
 
@@ -827,8 +853,8 @@ def test_retries_have_jitter(jobs):
 
 @pytest.mark.parametrize("pool", ["thread", "process"])
 def test_the_log_level_quiets_only_other_libraries(pool, start_worker):
-    for flags in ((), ("--log-level=WARNING",)):
+    for flags in ((), ("--log-level=INFO",)):
         shop.log_a_secret.enqueue()
         worker = start_worker("default", "--until-empty", f"--pool={pool}", *flags)
         assert worker.wait() == 0
-        assert ("SECRET" in worker.output, "with success" in worker.output) == (not flags, True)
+        assert ("SECRET" in worker.output, "with success" in worker.output) == (bool(flags), True)

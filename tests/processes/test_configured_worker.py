@@ -165,7 +165,9 @@ class StartTests(WorkerCase):
         if subprocess.run((*unshare, "true"), capture_output=True, check=False).returncode:
             raise SkipTest("this system gives users no PID namespaces")
         once = f"import os; assert not os.getenv('SEEN'); os.environ['SEEN'] = '1'; {program}"
-        self.assertEqual(self.drain("app:plain", [""], (*unshare, *command[:-1], once)), ["ran"])
+        self.assertEqual(
+            self.drain("app:plain --pool=thread", [""], (*unshare, *command[:-1], once)), ["ran"]
+        )
 
     def test_children_inherit_the_variables_that_were_added_before_the_command(self):
         self.write("plain = lambda job: print(f'<{os.environ[\"FIRST\"] == str(os.getpid())}>')")

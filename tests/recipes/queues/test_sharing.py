@@ -1,5 +1,7 @@
 """Which values of context variables a job gets as copies, and which cause a warning."""
 
+import subprocess
+import sys
 from collections import defaultdict, deque
 from contextvars import Context, ContextVar
 from dataclasses import make_dataclass
@@ -62,6 +64,20 @@ class SharingTests(SynchronousTestCase):
             context.run(LocalStack().push, item)
             context.run(copy_values, shared.extend)
             self.assertEqual(shared, expected)
+
+    def test_the_print_options_of_numpy_are_as_harmless_as_their_items(self):
+        self.assertEqual(for_a_job(format_options={"precision": 3})[1], [])
+        self.assertEqual(for_a_job(format_options={"formatter": {}})[1], ["format_options"])
+
+    def test_what_catch_warnings_leaves_behind_is_harmless(self):
+        """That option is the default of free-threaded Python."""
+        program = (
+            f"import warnings, {copy_values.__module__} as sharing\n"
+            "with warnings.catch_warnings(): pass\n"
+            "sharing.copy_values(print)"
+        )
+        command = sys.executable, "-X", "context_aware_warnings=1", "-c", program
+        self.assertEqual(subprocess.check_output(command), b"")
 
     def test_each_variable_is_named_once(self):
         warn = SharingWarning()

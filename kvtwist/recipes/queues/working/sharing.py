@@ -38,11 +38,14 @@ _HARMLESS_NAMES: Final = {
     "builtins.object",
     "builtins.PyCapsule",
     "opentelemetry.context.context.Context",  # a dict that refuses changes
+    "_py_warnings._GlobalContext",  # stands for the filters of the whole process
 }
+_COPIED_AT_WRITE: Final = ("werkzeug.Local", "format_options")
+"""Prefixes of variables whose list or dict never changes in place. The second is numpy's."""
 
 
 class SharingWarning:
-    """A worker's warning about shared objects, which names each variable once.
+    """The warning of ``work`` about shared objects, which names each variable once.
 
     :param log: a client's log, for a caller on its event loop. The default is ``logging``.
     """
@@ -96,7 +99,7 @@ def _items(value: Any) -> Iterable[Any]:
 def _can_leak(name: str, value: Any) -> bool:
     if name == ASGIREF:
         return False
-    if name.startswith("werkzeug.Local") and type(value) in (dict, list):  # copied at each write
+    if name.startswith(_COPIED_AT_WRITE) and type(value) in (dict, list):
         return _has_mutable(value.values() if type(value) is dict else value)
     return _has_mutable([value])
 
