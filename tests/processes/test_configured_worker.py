@@ -270,7 +270,7 @@ class LogTests(WorkerCase):
 
     def test_a_dead_letter_by_a_crash_is_an_error(self):
         self.write("def plain(job): os._exit(9)")
-        self.jobs.put("")
+        self.kv.queue("q", attempts_max=1, strict_attempts=True).put("")
         self.assertEqual(self.work("app:plain q --pool=thread --claim-ttl=2").wait(), 9)
         worker = self.work("app:plain q")
         worker.wait_for("becomes a dead letter")

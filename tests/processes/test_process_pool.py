@@ -226,6 +226,7 @@ class PoolTests(SynchronousTestCase):
     def test_a_crash_fails_one_job_and_children_are_recycled(self):
         _, crashed, *ids = self.drain("crash pid pid pid", "--jobs-per-process 2")
         self.assertIn("killed by SIGKILL", self.jobs.show(crashed).error)
+        self.assertGreater(self.jobs.show(crashed).attempts, 1)  # its first crash has not counted
         first, second, third = map(int, map(self.jobs.result, ids))
         self.assertTrue(first == second != third)
 

@@ -20,6 +20,7 @@ from tests.seeds import FIRST_SEED
 
 USUAL, STRICT = Policy(3, (7.0,)), Policy(3, (7.0,), True)
 ENDINGS = Event.RETURN, Event.FAILURE, Event.INTERRUPT, Event.STOP, Event.LOSS, Event.OUTAGE
+ENDINGS += (Event.MISUSE,)
 
 
 def causes(policy, *actions):
