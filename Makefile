@@ -82,7 +82,7 @@ test-django: $(DJANGO)/installed $(BACKPORT)/installed $(NO_TASKS)/installed ## 
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(BACKPORT)/bin/python $(DJANGO)/bin/python $(CONTRACT)
 	@$(SEEDED) OTHER_DJANGO=$(CURDIR)/$(DJANGO)/bin/python $(BACKPORT)/bin/python $(CONTRACT)
 	@$(SEEDED) $(DJANGO)/bin/python -m unittest -q tests.processes.test_django_runner \
-		tests.processes.test_django_unredirected.UnredirectedTests.test_each_backend_refuses \
+		tests.processes.test_django_unredirected.UnredirectedTests.test_each_backend_and_own_clients \
 		tests.processes.test_django_unredirected.UnredirectedTests.test_in_parallel
 	@$(SEEDED) $(NO_TASKS)/bin/python -m unittest -q tests.processes.test_django_app
 

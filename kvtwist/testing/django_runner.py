@@ -146,7 +146,7 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
             raise CommandError(f"the runner's attribute kvtwist_nodes is 1 or 3, not {nodes!r}")
         try:
             if is_turned_off():
-                raise CommandError(f"KvtwistRunner contradicts {NO_REDIRECT}: remove one of them")
+                raise CommandError(f"TEST_RUNNER contradicts {NO_REDIRECT}: remove one of them")
             real = addresses_in_settings(self.kvtwist_redirect)
         except ImproperlyConfigured as error:
             raise CommandError(str(error)) from None

@@ -127,8 +127,9 @@ class Site:
 
         def are_over():
             assert self.programs["worker"].status is None, "the worker has ended"
+            pending = int(self.database.sql("SELECT count(*) FROM kvtwist_pendingtask"))
             stats = self.tasks.stats()
-            return not (stats.waiting or stats.delayed or stats.running)
+            return not (pending or stats.waiting or stats.delayed or stats.running)
 
         eventually("the tasks", are_over)
 

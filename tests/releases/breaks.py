@@ -9,9 +9,14 @@ import re
 from kvtwist import __version__
 from tests.releases import changelog
 
-NAMES = ("kvcli import --strict", "word --strict")
+NAMES = (
+    "kvcli import --strict",
+    "word --strict",
+    "variable KVTWIST_REQUIRE_TEST_CLUSTER",
+    "word KVTWIST_REQUIRE_TEST_CLUSTER",
+)
 """As `tests.releases.test_names` prints them, such as ``"kvcli du --depth"``."""
-EXAMPLES = ()
+EXAMPLES = ("docs/guides/django-tasks.md",)
 """Pages and files whose examples fail, such as ``"docs/guides/locks.md"``."""
 
 

@@ -74,7 +74,7 @@ EXIT_FAILED: Final = 1
 @click.option(
     "--jitter",
     metavar="FRACTION",
-    help="Lengthen each of those pauses by up to this fraction, from 0 to 1.  [default: 0]",
+    help="Lengthen each of those pauses by up to this fraction, from 0 to 1.  [default: 0.5]",
 )
 @click.option(
     "--strict-attempts",

@@ -8,7 +8,6 @@ from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.recipes.queues.claiming.isolation import running_jobs
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working.handlers import Running, Start
@@ -71,7 +70,6 @@ class LocalPool:
         if returned.called:
             return
         kv = self._source.kv
-        running_jobs(kv).is_shared = True
         self._abandoned[returned] = limit_at_seconds
         returned.addCallback(lambda _: self._has_returned(returned))
         if len(self._abandoned) <= self._slots:
