@@ -25,5 +25,8 @@ TASKS = {
     "retrying": {"BACKEND": BACKEND, "OPTIONS": {"attempts_max": 3, "backoff": 0, "prefix": "r:"}},
     "strict": {"BACKEND": BACKEND, "OPTIONS": {"strict_attempts": True}},
     "ticking": {"BACKEND": BACKEND, "OPTIONS": {"schedules": {"a@b": TICK}, "prefix": "t:"}},
-    "watched": {"BACKEND": BACKEND, "OPTIONS": {"attempts_max": 2, "backoff": 0, "prefix": "w:"}},
+    "watched": {
+        "BACKEND": BACKEND,
+        "OPTIONS": {"attempts_max": 2, "backoff": 0, "prefix": "w:", "strict_attempts": True},
+    },
 }

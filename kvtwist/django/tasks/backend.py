@@ -48,12 +48,13 @@ class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         self.validate_task(task)
+        due_at: datetime | None
         if isinstance(task.run_after, timedelta):
             due_at = datetime.now(UTC) + task.run_after
         else:  # without USE_TZ the time may be naive, and Django has made TIME_ZONE the local zone
             due_at = task.run_after and task.run_after.astimezone()
         call = Call(task.module_path, normalize_json(args), normalize_json(kwargs), time.time())
-        call.run_after = due_at and due_at.timestamp()
+        call.run_after = None if due_at is None else due_at.timestamp()
         return TaskQueue(self, task.queue_name, self._options).add(call, due_at)
 
     def get_result(self, result_id: str) -> Any:
