@@ -314,8 +314,11 @@ class PackageTests(SynchronousTestCase):
             for path in sources()
         ]
         program = (
-            "import importlib, sys\n"
+            "import django.conf, importlib, sys\n"
             f"for name in {modules!r}:\n"
+            "    if name == 'kvtwist.django.models':  # only a project can import models\n"
+            "        django.conf.settings.configure(INSTALLED_APPS=['kvtwist.django'])\n"
+            "        django.setup()\n"
             "    importlib.import_module(name)\n"
             f"    assert {REACTOR!r} not in sys.modules, name\n"
         )

@@ -105,8 +105,8 @@ class ListTests(SynchronousTestCase):
         compiled, none that is compiled under one that is not."""
         compiled = listed()
         for found in pkgutil.walk_packages(kvtwist.__path__, "kvtwist."):
-            if found.name.endswith("__main__"):
-                continue
+            if found.name.endswith(("__main__", "django.models")):
+                continue  # only a Django project can import models
             for made in classes(import_module(found.name)):
                 self.assertEqual(wrong_with(made, compiled), [])
 
