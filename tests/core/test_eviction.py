@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.eviction import EVICTABLE_PREFIX, SMALL_BYTES, Inventory, Sizes
 from tests.wire.properties import examples
 
-SIZES = Sizes(share_bytes=4000, record_bytes=64, memory_bytes=1200, memory_part=0.125)
+SIZES = Sizes(4000, record_bytes=64, memory_bytes=1200, memory_part=0.125, memory_bytes_max=3000)
 CHANGES = st.lists(st.tuples(st.integers(0, 24), st.sampled_from([None, 0, 200, 300, 900])))
 
 
@@ -35,6 +35,14 @@ class Model:
 
 
 class InventoryTests(SynchronousTestCase):
+    def test_a_large_cache_lists_a_bounded_number_of_keys(self):
+        model = Model()
+        model.change((number, 900) for number in range(1000))
+        model.scan()
+        model.scan()  # the first has spared the oldest keys
+        listed = model.inventory.take_victims(0, 1000, lambda key: False)
+        self.assertIn(len(listed), range(8, 13))
+
     @examples(200)
     @given(CHANGES, CHANGES, CHANGES)
     def test_the_size_is_never_too_low_and_exact_after_a_scan(self, before, meanwhile, after):

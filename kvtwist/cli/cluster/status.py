@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from textwrap import wrap
 from typing import Final
 
@@ -17,7 +18,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import ACTIVE, JOINING
 from kvtwist.core.controller.rows import useful_voters
-from kvtwist.core.eviction import EVICTABLE_PREFIX
+from kvtwist.core.eviction import PREFIXES
 from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import (
     ReplicaProblem,
@@ -73,8 +74,8 @@ async def status(
 async def _finds_evictable_key(client: Client) -> bool:
     """Look for one such key, because gateways do not report them."""
     try:
-        scan = client.with_timeout(LOOK_SECONDS).scan(EVICTABLE_PREFIX, limit=1, keys_only=True)
-        return bool([each async for each in scan])
+        scan = partial(client.with_timeout(LOOK_SECONDS).scan, limit=1, keys_only=True)
+        return bool([each for prefix in PREFIXES async for each in scan(prefix)])
     except KvtwistError:  # status must work without the right to read, and under overload
         return False
 
