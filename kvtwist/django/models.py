@@ -17,6 +17,7 @@ class PendingTask(models.Model):  # type: ignore[misc]
     queue = models.TextField()  # with the prefix, which keeps sites and backends apart
     value = models.TextField()
     due_seconds = models.FloatField(null=True)
+    is_once = models.BooleanField()  # the producer has declared that it runs at most once
 
     class Meta:
         """No user edits these rows."""

@@ -21,7 +21,7 @@ from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.core.handlers.base import BaseHandler
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection, connections, transaction
 from django.db.models.signals import post_delete, post_save
 from django.test import SimpleTestCase, TestCase, modify_settings, override_settings
@@ -264,7 +264,7 @@ def test_other_databases_write_the_row_at_their_commit(jobs):
 
 def test_a_missing_table_is_an_error_but_stops_no_worker(jobs, caplog):
     with outbox_in("second"):
-        advice = "manage.py migrate --database second"
+        advice = "manage.py migrate kvtwist --database second"
         with pytest.raises(ImproperlyConfigured, match=advice), transaction.atomic("second"):
             enqueue()
         with transaction.atomic("second"):
@@ -401,6 +401,15 @@ def test_a_sweep_recovers_and_logs_each_outage_once(jobs, caplog):
         assert (caplog.text.count("cannot move"), jobs.count()) == (outages, outages)
 
 
+def test_a_worker_until_empty_fails_if_an_outage_has_left_rows():
+    with unmoved():
+        result = enqueue()
+    with failing(outbox.Outbox, "move", Unavailable("down")), pytest.raises(CommandError):
+        drain()
+    drain()
+    assert outcome(result)[0] == "SUCCESSFUL"
+
+
 def test_a_worker_in_a_transaction_runs_no_uncommitted_task(kvtwist_client):
     with rolled_back():
         shop.count.enqueue("a")
@@ -414,7 +423,7 @@ def test_a_row_that_is_moved_twice_runs_once(fate, jobs, kvtwist_client):
         result = shop.act.enqueue("raise" if fate == "dead" else "return")
     assert (jobs.count(), rows().count()) == (1, 1)
     box = default_outbox()
-    mark, stored_result = box._traces(outbox.Row(job_id(result), "", None))
+    mark, stored_result = box._traces(outbox.Row(job_id(result), "", None, False))
     if fate == "cancelled":
         assert jobs.cancel(job_id(result))
     elif fate != "waiting":
@@ -483,6 +492,17 @@ def test_a_row_that_the_nodes_refuse_holds_up_no_other(jobs, caplog, monkeypatch
     box.sweep(connection, None), box.sweep(connection, None)
     assert (jobs.count(), [each.id for each in rows()]) == (len(others), [job_id(refused)])
     assert caplog.text.count("until the nodes accept its size") == 1
+
+
+@pytest.mark.parametrize("moving", [transaction.atomic, unmoved])
+def test_a_row_says_whether_its_task_runs_at_most_once(moving, jobs):
+    with moving():
+        results = [shop.echo.using(backend=each).enqueue() for each in ("default", "strict") * 2]
+    default_outbox().sweep(connection, None)
+    for _ in results:
+        with pytest.raises(KeyboardInterrupt), jobs.take(wait_seconds=0):
+            raise KeyboardInterrupt
+    assert ids(jobs.dead) == [job_id(each) for each in results[1::2]]
 
 
 def test_sites_and_backends_that_share_a_database_do_not_mix():

@@ -15,6 +15,7 @@ class Migration(migrations.Migration):  # type: ignore[misc]
                 ("queue", models.TextField()),
                 ("value", models.TextField()),
                 ("due_seconds", models.FloatField(null=True)),
+                ("is_once", models.BooleanField()),
             ],
             options={"default_permissions": ()},
         ),

@@ -22,8 +22,8 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections, router, transaction
 
-from kvtwist.api.operations import Condition, Put
-from kvtwist.blocking import Client, Queue
+from kvtwist.api.operations import Condition, Enqueue, Put
+from kvtwist.blocking import Client
 from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.django.tasks.transactions import after_commits, is_open, open_databases, runs_callbacks
 from kvtwist.errors import ConditionsFailed, KvtwistError, OutcomeUnknown, TooLarge, Unavailable
@@ -59,6 +59,7 @@ class Row(NamedTuple):
     id: str
     value: str
     due_seconds: float | None
+    is_once: bool
 
 
 class _Commit:
@@ -93,12 +94,12 @@ _commits: Final = WeakValueDictionary[Any, _Commit]()
 
 
 class Outbox:
-    """The rows of the queue *jobs*, whose whole name is *name*."""
+    """The rows of the queue *name*. Those that it adds run at most once if *is_once*."""
 
-    def __init__(self, kv: Client, jobs: Queue, name: str) -> None:
+    def __init__(self, kv: Client, name: str, is_once: bool) -> None:
         self.name = name
         self._kv = kv
-        self._jobs = jobs
+        self._is_once = is_once
         self._layout = Layout(helper_prefix("queue", name))
         self._refused: set[str] = set()
 
@@ -114,7 +115,8 @@ class Outbox:
             return None
         job_id = generated_id(time.time_ns() // 1000).decode()
         self._check_size(job_id, value)
-        row = Row(job_id, value.decode(), due_at.timestamp() if due_at else None)
+        due_seconds = due_at.timestamp() if due_at else None
+        row = Row(job_id, value.decode(), due_seconds, self._is_once)
         if is_open(database):
             self._insert(database, row)
         else:
@@ -170,10 +172,9 @@ class Outbox:
     def _put(self, rows: Sequence[Row]) -> None:
         marks = [Put(self._moved(each.id), b"", MOVED_TTL_SECONDS) for each in rows]
         while True:
-            jobs = [self._jobs.enqueue(it.value, id=it.id, due_at=_due_at(it)) for it in rows]
             when = [Condition(key, 0) for each in rows for key in self._traces(each)]
             try:
-                self._kv.batch(*marks, *jobs, when=when)
+                self._kv.batch(*marks, *map(self._job, rows), when=when)
                 return
             except ConditionsFailed as error:
                 found = {each.key for each in error.failures}
@@ -181,6 +182,11 @@ class Outbox:
                 if len(left) == len(rows):
                     raise
                 rows = left
+
+    def _job(self, row: Row) -> Enqueue:
+        """The producer's settings decide, and not those of whoever moves the row."""
+        jobs = self._kv.queue(self.name, attempts_max=1, strict_attempts=row.is_once)
+        return jobs.enqueue(row.value, id=row.id, due_at=_due_at(row))
 
     def _insert(self, database: Any, row: Row) -> None:
         rows = self._rows(database)
@@ -261,7 +267,7 @@ def _explained(database: Any) -> Generator[None]:
             raise
         raise MissingTable(
             f"the database {database.alias!r} has no table for the outbox of tasks: run "
-            f"`manage.py migrate --database {database.alias}`"
+            f"`manage.py migrate kvtwist --database {database.alias}`"
         ) from error
 
 

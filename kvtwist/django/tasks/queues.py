@@ -80,10 +80,11 @@ class TaskQueue:
             options.prefix + name,
             attempts_max=options.attempts_max,
             backoff=options.backoff,
-            strict_attempts=options.strict_attempts,
+            strict_attempts=bool(options.strict_attempts),  # one attempt is the default here
             jitter=options.jitter,
         )
-        self.outbox = Outbox(self._kv, self.jobs, options.prefix + name)
+        is_once = options.attempts_max == 1 and bool(options.strict_attempts)
+        self.outbox = Outbox(self._kv, options.prefix + name, is_once)
 
     def add(self, call: Call, due_at: datetime | None) -> Any:
         """Store a job, or a row of the caller's SQL transaction, and return its ``TaskResult``.

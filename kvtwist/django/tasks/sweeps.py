@@ -12,6 +12,7 @@ from django.db import connections
 from kvtwist.django.tasks.outbox import NO_QUERIES, MissingTable, has_engine, outbox_database
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.transactions import is_open
+from kvtwist.errors import OutcomeUnknown, Unavailable
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
@@ -24,7 +25,10 @@ NO_TABLE_SECONDS: Final = 60.0
 
 @contextmanager
 def sweeping(queues: Sequence[TaskQueue], is_once: bool) -> Generator[None]:
-    """Sweep on a thread during the block, or once before it. A failed sweep stops no job."""
+    """Sweep on a thread during the block, or once before it. A failed sweep stops no job.
+
+    :raises Unavailable: after the block, if the single sweep has met an outage.
+    """
     sweeper = _Sweeper(queues)
     if command_line.CHILD:
         pass  # the pool's parent sweeps
@@ -40,6 +44,8 @@ def sweeping(queues: Sequence[TaskQueue], is_once: bool) -> Generator[None]:
         yield
     finally:
         sweeper.stopped.set()
+    if is_once and any(issubclass(each, Unavailable | OutcomeUnknown) for each in sweeper.errors):
+        raise Unavailable("an outage has left tasks in the outbox: run the worker again")
 
 
 class _Sweeper:
@@ -48,12 +54,12 @@ class _Sweeper:
         self._outboxes = [each.outbox for each in queues]
         # Without on_commit, an earlier deploy or another backend may still have left rows.
         self._needs_table = any(each._options.on_commit for each in queues)
-        self._errors: set[type[Exception]] = set()  # of the last sweep, which are logged already
+        self.errors: set[type[Exception]] = set()  # of the last sweep, which are logged already
 
     def repeat(self) -> None:
         while not self.stopped.is_set():
             self.sweep_apart(SWEEP_SECONDS)
-            self.stopped.wait(NO_TABLE_SECONDS if MissingTable in self._errors else SWEEP_SECONDS)
+            self.stopped.wait(NO_TABLE_SECONDS if MissingTable in self.errors else SWEEP_SECONDS)
 
     def sweep_apart(self, age_seconds: float | None) -> None:
         """Sweep on a thread that has no other use for its connection."""
@@ -62,7 +68,7 @@ class _Sweeper:
             connections.close_all()
 
     def sweep(self, age_seconds: float | None) -> None:
-        logged, self._errors = self._errors, set()
+        logged, self.errors = self.errors, set()
         for outbox in self._outboxes:
             try:
                 if has_engine(database := outbox_database()):
@@ -70,9 +76,9 @@ class _Sweeper:
                         database.set_autocommit(True)  # whatever AUTOCOMMIT says
                     outbox.sweep(database, age_seconds)
             except Exception as error:
-                if self._is_news(error, age_seconds) and type(error) not in logged | self._errors:
+                if self._is_news(error, age_seconds) and type(error) not in logged | self.errors:
                     write_record(f"cannot move tasks from the outbox: {error_text(error)}", None)
-                self._errors.add(type(error))
+                self.errors.add(type(error))
 
     def _is_news(self, error: Exception, age_seconds: float | None) -> bool:
         if isinstance(error, MissingTable):

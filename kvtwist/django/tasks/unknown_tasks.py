@@ -47,7 +47,8 @@ class UnknownTasks:
             yield
         except tasks.exceptions.InvalidTask as error:
             advice = f"The job is older than unknown_task_seconds ({self._limit_seconds:g})"
-            error.args = (f"{error}. {advice}",)
+            if self._limit_seconds:
+                error.args = (f"{error}. {advice}",)
             raise
 
 
