@@ -6,7 +6,7 @@ import django
 from django.apps import AppConfig
 from django.core import checks
 
-from kvtwist.django.checks import check_session_engine
+from kvtwist.django.checks import check_session_engine, redirect_tests
 
 if sys.argv[1:2] == ["kvworker"]:
     # This is the first code of ours that Django runs, before it loads any models.
@@ -25,5 +25,6 @@ class KvtwistConfig(AppConfig):  # type: ignore[misc]
     def ready(self) -> None:
         """Let ``manage.py check`` see the schedules: importing Django's tasks adds their check."""
         checks.register(check_session_engine, checks.Tags.caches)
+        checks.register(redirect_tests)
         if django.VERSION >= (6,):
             from django import tasks  # noqa: F401

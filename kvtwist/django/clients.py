@@ -70,6 +70,11 @@ def shared_client(**overrides: Any) -> Client:
                 ", and EVICTABLE, IGNORE_EXCEPTIONS, IGNORE_ADD_EXCEPTIONS and CONSISTENCY"
                 " in the OPTIONS of a cache"
             )
+        if options["peers"] is None:
+            raise ImproperlyConfigured(
+                f"kvtwist needs the addresses of its nodes: set the variable {PEERS_VARIABLE}, or "
+                'the setting KVTWIST = {"peers": ":8001"}'
+            )
         try:
             _clients.setdefault(name, _BackendClient(**options))  # another thread may be faster
         except (ConfigurationError, TypeError, ValueError) as error:

@@ -83,10 +83,11 @@ def _start() -> Future[None]:
     """A node ends with the thread that has started it, so it gets one that never ends."""
     started = Future[None]()
     real = addresses_in_settings()
+    is_windows = sys.platform == "win32"  # by a name, or mypy finds the rest unreachable there
 
     def keep() -> None:
         try:
-            if sys.platform == "win32":
+            if is_windows:
                 raise OSError("nodes need Linux or macOS")
             if (cluster := TemporaryCluster.of_plugin) is None:
                 option = "kvtwist_start_seconds of KvtwistRunner"

@@ -22,6 +22,7 @@ from typing import Any
 from unittest import TestCase, TestSuite
 from unittest.mock import patch
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
 from django.test.runner import DiscoverRunner
@@ -146,7 +147,10 @@ class KvtwistRunner(DiscoverRunner):  # type: ignore[misc]
             raise CommandError(f"the runner's attribute kvtwist_nodes is 1 or 3, not {nodes!r}")
         try:
             if is_turned_off():
-                raise CommandError(f"TEST_RUNNER contradicts {NO_REDIRECT}: remove one of them")
+                raise CommandError(
+                    f"the test runner {settings.TEST_RUNNER} contradicts {NO_REDIRECT}: remove "
+                    "that setting, or TEST_RUNNER"
+                )
             real = addresses_in_settings(self.kvtwist_redirect)
         except ImproperlyConfigured as error:
             raise CommandError(str(error)) from None

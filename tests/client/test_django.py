@@ -488,11 +488,12 @@ class SessionTests(DjangoCase):
         self.assertEqual([*self.kv.scan()], [])
 
     def test_only_djangos_cache_engine_logs_out_in_an_outage(self):
-        """The guide warns of that engine."""
+        """That is why a check refuses that engine."""
         caches = {"default": {"BACKEND": "kvtwist.django.cache.KvtwistCache"}}
+        silenced = {"SILENCED_SYSTEM_CHECKS": ["kvtwist.E100"]}
 
         def cookie_after_outage(engine):
-            with override_settings(SESSION_ENGINE=engine, CACHES=caches):
+            with override_settings(SESSION_ENGINE=engine, CACHES=caches, **silenced):
                 session = import_module(engine).SessionStore()
                 session["user"] = "alice"
                 session.save()

@@ -2,6 +2,7 @@
 
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import SystemCheckError
 from django.test import override_settings
 
 from kvtwist.core.eviction import is_evictable
@@ -95,8 +96,18 @@ class SecondSiteTests(DjangoCase):
 class SessionEngineTests(DjangoCase):
     def errors(self, engine, backend=BACKEND):
         ours = {"INSTALLED_APPS": ["kvtwist.django"], "CACHES": {"default": {"BACKEND": backend}}}
+        ours["SILENCED_SYSTEM_CHECKS"] = ["kvtwist.E100"]  # or the cache would raise it first
         with override_settings(SESSION_ENGINE=engine, **ours):
             return [each.id for each in run_checks(tags=["caches"])]
+
+    def test_without_the_app_the_cache_refuses(self):
+        engine, caches = "django.contrib.sessions.backends.cache", {"default": {"BACKEND": BACKEND}}
+        with override_settings(INSTALLED_APPS=[], CACHES=caches):
+            KvtwistCache("", {})
+            with override_settings(SESSION_ENGINE=engine):
+                self.assertRaisesRegex(SystemCheckError, "kvtwist.E100", KvtwistCache, "", {})
+                with override_settings(SILENCED_SYSTEM_CHECKS=["kvtwist.E100"]):
+                    KvtwistCache("", {})
 
     def test_sessions_in_this_cache_are_refused(self):
         for name in ("cache", "cached_db"):

@@ -17,6 +17,9 @@ CACHES["ignoring"] = CACHES["default"] | {"OPTIONS": {"IGNORE_EXCEPTIONS": True}
 SESSION_ENGINE = "kvtwist.django.sessions"
 TASKS = {"default": {"BACKEND": "kvtwist.django.tasks.KvtwistBackend"}}
 KVTWIST = {"timeout_seconds": 20}
+if "NO_CACHE" in os.environ:
+    del CACHES, TASKS
+    INSTALLED_APPS = ["kvtwist.django"]
 if "OFF" in os.environ:
     KVTWIST_NO_REDIRECT = json.loads(os.environ["OFF"])
 if "NAMED" in os.environ:
@@ -75,6 +78,15 @@ def test_first():
 def test_on_purpose():
     assert kv.get("django:cache::real") is not None
 """
+SPAWNING = """
+import subprocess, sys
+from django.test import SimpleTestCase
+
+class First(SimpleTestCase):
+    def test(self):
+        program = "from kvtwist.blocking import Client; Client().put('own', '')"
+        subprocess.run([sys.executable, "-c", program], check=True)
+"""
 BROKEN = """
 from kvtwist.testing import processes
 processes.TWISTD = ("false",)
@@ -97,7 +109,7 @@ print("entry:", cache.get("a"), "kvtwist.testing" in sys.modules)
 class UnredirectedTests(ProjectCase):
     def setUp(self):
         super().setUp()
-        files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING}
+        files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING, "spawning": SPAWNING}
         for name, text in (files | {"marked": MARKED, "broken": BROKEN}).items():
             (self.processes.directory / f"{name}.py").write_text(text)
 
@@ -131,6 +143,9 @@ class UnredirectedTests(ProjectCase):
         for method in {*multiprocessing.get_all_start_methods()} - unsupported:
             program = self.manage("clearing", "--parallel=2", START=method)
             self.assert_ends(program, 0, "Ran 2 tests")
+
+    def test_a_subprocess_before_any_client(self):
+        self.assert_ends(self.manage("spawning", NO_CACHE=1), 0, "Ran 1 test")
 
     def test_no_node_can_start(self):
         program = self.manage("broken")

@@ -95,8 +95,9 @@ class ExampleTests(ReaderCase):
     def test_all_run(self):
         """Fix the package. If users gain from the break, list it in ``breaks.py``."""
         # The scaffolding of that page, not the page, has mail settings that Django 6.1 refuses.
-        staging = "tests/processes/staging/django.md"
-        shutil.copy(CHECKOUT / staging, self.release / staging)
+        staging = self.release / (name := "tests/processes/staging/django.md")
+        (mailers,) = re.findall(r"(?m)^MAILERS = .*\n", (CHECKOUT / name).read_text())
+        staging.write_text(re.sub(r"(?m)(^EMAIL_.*\n)+", mailers, staging.read_text()))
         broken = self.broken_pages(self.release) | self.broken_files(self.release)
         listed = [each for each in breaks.EXAMPLES if each != DJANGO_6_PAGE]
         self.assertEqual(breaks.complaints(broken, listed), [], "\n".join(broken.values()))
