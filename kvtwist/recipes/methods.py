@@ -146,16 +146,15 @@ class Recipes:
         """Return the durable `Queue` with this `name`. This sends no request.
 
         A job's effects in the store happen exactly once. The options affect only `work` and `take`
-        on the returned object, except that jobs which it adds with ``attempts_max=1,
-        strict_attempts=True`` run at most once on any worker. See
-        docs/guides/queues.md#retries-and-dead-letters.
+        on the returned object, except that jobs which it adds with one strict attempt run at
+        most once on any worker. See docs/guides/queues.md#retries-and-dead-letters.
 
         :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
         :param backoff: the pause after a failure, or a list of pauses whose last one repeats.
             ``None`` selects the default of `work` or `take`.
         :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
-            even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
-            with ``attempts_max=1``.
+            even if a stop, an outage or a crash ends it. With ``None``, that holds only with
+            ``attempts_max=1``.
         :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
             that jobs which have failed together do not return together.
         """

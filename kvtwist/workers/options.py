@@ -117,10 +117,10 @@ def parse_jitter(text: str) -> float:
 
 
 def parse_policy(
-    attempts: str | None, backoff: str | None, is_strict: bool, jitter: str | None = None
+    attempts: str | None, backoff: str | None, is_strict: bool | None, jitter: str | None = None
 ) -> dict[str, object]:
     """Return the fields of a queue's `Policy` that these options override."""
-    policy: dict[str, object] = {"strict_attempts": True} if is_strict else {}
+    policy: dict[str, object] = {} if is_strict is None else {"strict_attempts": is_strict}
     if attempts is not None:
         policy["attempts_max"] = parse_attempts(attempts) or inf
     if backoff is not None:

@@ -628,6 +628,9 @@ class PassedOnTests(CommandLineTestCase):
         for wrong in ("1.5", "x", "", str(1 << 63)):
             self.assert_usage_error("incr", "k", f"--by={wrong}", says="--by")
         self.assert_usage_error("incr", "k", "2", "--by=1", says="exclude each other")
+        both = "delete", "--prefix=a", "--helper-keys", "--no-helper-keys"
+        for last in ("--yes", "--dry-run"):
+            self.assert_usage_error(*both, last, says="exclude each other")
 
     def test_local(self) -> None:
         """The options of ``kvcli local`` reach the cluster."""

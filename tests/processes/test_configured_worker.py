@@ -76,7 +76,8 @@ class WorkerCase(SynchronousTestCase):
 
     def work(self, line, command=KVCLI):
         peers = f"--peers={self.processes.peers}"
-        return self.start(*command, peers, "queue", "work", "--attempts=1", *line.split())
+        line = f"--attempts=1 --no-strict-attempts {line}"
+        return self.start(*command, peers, "queue", "work", *line.split())
 
     def printed(self, worker):
         self.assertEqual(worker.wait(), 0, worker.output)

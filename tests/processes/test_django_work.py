@@ -27,7 +27,8 @@ settings.configure(DATABASES={"default": {
 }})
 django.setup()
 kv = blocking.Client(peers)
-jobs, async_jobs = (each.queue(name, attempts_max=1) for each in (kv, aio.Client(peers)))
+lenient = {"attempts_max": 1, "strict_attempts": False}
+jobs, async_jobs = (each.queue(name, **lenient) for each in (kv, aio.Client(peers)))
 backends = queue.Queue()
 
 class Type(models.Model):

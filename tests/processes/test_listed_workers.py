@@ -29,7 +29,8 @@ class ListedWorkerTests(SynchronousTestCase):
         directory = self.enterContext(TemporaryDirectory())
         Path(directory, "app.py").write_text(APPLICATION)
         command = ("sh", "-c", 'cd "$0" && exec "$@"', directory, *KVCLI)
-        command += (f"--peers={processes.peers}", "queue", "work", "--attempts=1")
+        command += (f"--peers={processes.peers}", "queue", "work")
+        command += ("--attempts=1", "--no-strict-attempts")
         for name, *words in (
             ("threads", "--pool=thread", "app:plain"),
             ("tasks", "app:coroutine"),

@@ -189,7 +189,8 @@ class PoolTests(SynchronousTestCase):
         self.jobs = self.kv.queue("q")
 
     def work(self, options, handler="plain", queue="q"):
-        line = f"queue work app:{handler} {queue} --pool process --attempts 1 {options}"
+        options = f"--attempts 1 --no-strict-attempts {options}"
+        line = f"queue work app:{handler} {queue} --pool process {options}"
         command = (*KVCLI, f"--peers={self.processes.peers}", *line.split())
         return self.processes.run(command, f"work-{next(self.numbers)}")
 

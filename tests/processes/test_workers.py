@@ -15,7 +15,7 @@ import asyncio, ctypes, os, sys, time
 from kvtwist import aio, blocking
 from kvtwist.blocking import Increment
 kv = blocking.Client(sys.argv[1], timeout_seconds=15)
-jobs = kv.queue("q", attempts_max=1)
+jobs = kv.queue("q", attempts_max=1, strict_attempts=False)
 
 def say(*words):
     os.write(1, (" ".join(map(str, words)) + "\\n").encode())
@@ -37,7 +37,8 @@ async def handle(job):
 
 async def main():
     async with aio.Client(sys.argv[1]) as kv:
-        await kv.queue("q", attempts_max=1).work(handle, concurrency=2, grace_seconds=5)
+        jobs = kv.queue("q", attempts_max=1, strict_attempts=False)
+        await jobs.work(handle, concurrency=2, grace_seconds=5)
 
 try:
     asyncio.run(main())

@@ -15,7 +15,7 @@ from kvtwist.client.delete_record import refuse_queues
 from kvtwist.core.text import excerpt
 from kvtwist.errors import Refused
 
-QUEUE_ADVICE: Final = "add --no-helper-keys to spare its jobs, or --helper-keys to delete them"
+QUEUE_ADVICE: Final = "add --no-helper-keys to spare the queue, or --helper-keys to delete it"
 SAMPLE_KEYS: Final = 10
 _PROGRESS_KEYS: Final = 1000
 

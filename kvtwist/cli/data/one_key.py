@@ -130,7 +130,7 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
 
 def _helper_choice(helper_keys: bool, no_helper_keys: bool) -> bool | None:
     if helper_keys and no_helper_keys:
-        raise ConfigurationError("--helper-keys and --no-helper-keys exclude each other")
+        raise click.UsageError("--helper-keys and --no-helper-keys exclude each other.")
     return helper_keys if helper_keys or no_helper_keys else None
 
 
@@ -143,10 +143,10 @@ def _confirm_prefix(
     no_helper_keys: bool,
     **_: object,
 ) -> None:
+    choice = _helper_choice(helper_keys, no_helper_keys)
     if prefix and version is None and not dry_run:
         from kvtwist.cli.data.delete_preview import amount
 
-        choice = _helper_choice(helper_keys, no_helper_keys)
         count = partial(amount, prefix=os.fsencode(prefix), helper_keys=choice)
         confirm_deletion(invocation, "delete", count)
 

@@ -78,8 +78,10 @@ EXIT_FAILED: Final = 1
 )
 @click.option(
     "--strict-attempts",
-    is_flag=True,
-    help="Also count the attempts that a shutdown, an outage or a crash interrupts.",
+    " /--no-strict-attempts",
+    default=None,
+    help="Also count the attempts that a shutdown, an outage or a crash interrupts; by default "
+    "only with one attempt.",
 )
 @click.option(
     "--claim-ttl",
@@ -125,7 +127,7 @@ def work(
     attempts: str | None,
     backoff: str | None,
     jitter: str | None,
-    strict_attempts: bool,
+    strict_attempts: bool | None,
     schedules: str | None,
     prefix: str | None,
     log_level: str | None,

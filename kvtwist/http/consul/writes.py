@@ -20,7 +20,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Condition, Delete, DeleteRecord, Put, Record, Touch
-from kvtwist.client.delete_record import is_queue_key
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
@@ -39,6 +38,7 @@ from kvtwist.http.consul.verbs import (
     Outcome,
     View,
 )
+from kvtwist.recipes.queues.model.layout import is_queue_key
 from kvtwist.wire.connection.timeouts import Timeouts
 
 BATCH_KEYS_MAX: Final = 32

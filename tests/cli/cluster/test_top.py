@@ -86,7 +86,7 @@ class MemoryTests(TopTestCase):
                 ("key", "a:1"): (2, 7, 1),
                 ("key", "a:2"): (3, 11, 2),
                 ("key", "{b}1"): (1, 11, 3),
-                ("scan", "a:2"): (3, 0, 3),
+                ("scan", "a:2"): (6, 0, 6),  # the first scan looks for queues
                 ("scan", "kvtwist-index:a:2"): (3, 0, 0),
             },
         )

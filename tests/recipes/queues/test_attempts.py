@@ -250,12 +250,13 @@ class CrashTests(QueueCase):
 
     @simulated
     async def test_the_first_two_crashes_of_a_child_are_free(self):
+        lenient = {"attempts_max": 1, "strict_attempts": False}
         for options, error, is_child, wanted in (
-            ({"attempts_max": 1}, ChildProcessError, True, 3),
+            (lenient, ChildProcessError, True, 3),
             ({"attempts_max": 3, "backoff": 0}, ChildProcessError, True, 5),
-            ({"attempts_max": 1, "strict_attempts": True}, ChildProcessError, True, 1),
-            ({"attempts_max": 1}, ChildProcessError, False, 1),
-            ({"attempts_max": 1}, ValueError, True, 1),
+            ({"attempts_max": 1}, ChildProcessError, True, 1),
+            (lenient, ChildProcessError, False, 1),
+            (lenient, ValueError, True, 1),
         ):
 
             def run(_, error=error, is_child=is_child):

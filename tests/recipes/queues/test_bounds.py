@@ -85,7 +85,7 @@ class RunTests(QueueCase):
     @simulated
     async def test_a_job_that_always_stalls_its_worker_stays_dead(self):
         """The worker wakes up, finds its job among the dead letters, and revives it only twice."""
-        jobs, runs = self.kv.queue("q", attempts_max=1), []
+        jobs, runs = self.kv.queue("q", attempts_max=1, strict_attempts=False), []
         await jobs.put("", id="x")
         working = jobs.work(lambda _: runs.append(1) or Deferred(), ttl_seconds=1)
         await self.sleep(0.5)
@@ -98,7 +98,7 @@ class RunTests(QueueCase):
 
     @simulated
     async def test_a_worker_that_outlives_an_outage_revives_its_job(self):
-        jobs, runs = self.kv.queue("q", attempts_max=1), []
+        jobs, runs = self.kv.queue("q", attempts_max=1, strict_attempts=False), []
         await jobs.put("", id="x")
         working = jobs.work(lambda job: runs.append(job.attempt) or Deferred(), ttl_seconds=1)
         await self.sleep(0.5)

@@ -188,7 +188,8 @@ class AtMostOnceTests(QueueCase):
 
     def test_all_clients_declare_it(self):
         for client in (blocking.Client(":1"), aio.Client(":1")):
-            for options, wanted in ((ONCE, True), ({"attempts_max": 1}, False)):
+            lenient = ONCE | {"strict_attempts": False}
+            for options, wanted in ((ONCE, True), ({"attempts_max": 1}, True), (lenient, False)):
                 job = client.queue("q", **options).typed(int).enqueue(1)
                 job._warning.dismiss()
                 self.assertIs(job._is_once, wanted)

@@ -66,7 +66,7 @@ class WorkTests(QueueCase):
     @simulated
     async def test_a_stop(self):
         """One job ends within the grace time. The other is released, and the third not taken."""
-        jobs = self.kv.queue("q", attempts_max=1)
+        jobs = self.kv.queue("q", attempts_max=1, strict_attempts=False)
         for value in ("2", "100", "1"):
             await jobs.put(value)
         working = jobs.work(lambda job: self.sleep(int(job.value)), concurrency=2, grace_seconds=5)
@@ -225,7 +225,7 @@ class LastFailureTests(QueueCase):
             foreseen.append(job._attempt.is_last_failure(KeyError()))
             raise KeyError
 
-        foreseen, jobs = [], self.kv.queue("q", attempts_max=1)
+        foreseen, jobs = [], self.kv.queue("q", attempts_max=1, strict_attempts=False)
         await jobs.put("")
         await (working := jobs.work(handle))
         self.assertEqual((foreseen, (await jobs.stats()).dead), ([True, False], 0))

@@ -38,6 +38,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, Delete, Put
 from kvtwist.api.records import Item
+from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.state.cleanup import QUEUE_MARK
 from kvtwist.core.state.operations import number_of
 from kvtwist.recipes.queues.model.notes import Note, read_note
@@ -223,6 +224,13 @@ def prefix_of(key: bytes) -> bytes:
         if found.start() and before.endswith(rest[: found.start()]):
             return before + mark + rest[: found.end()]
     return b""
+
+
+def is_queue_key(whole_prefix: bytes, whole_key: bytes) -> bool:
+    """Whether a deletion of this prefix would take the key from a queue that it does not name."""
+    if MARK not in whole_key or MARK.removesuffix(b"{") in whole_prefix:
+        return False
+    return not whole_key.startswith(INDEX_PREFIX) and bool(prefix_of(whole_key))
 
 
 def place_of(due_us: int, stored_id: bytes) -> bytes:

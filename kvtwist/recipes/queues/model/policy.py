@@ -45,7 +45,7 @@ class Policy(NamedTuple):
     @property
     def is_once(self) -> bool:
         """Whether it says "at most once", which the queue's new jobs then carry to any worker."""
-        return self.attempts_max == 1 and self.strict_attempts is True
+        return self.attempts_max == 1 and self.is_strict
 
     def is_spent(self, note: Note) -> bool:
         """Whether the job has had its last attempt."""
@@ -67,8 +67,7 @@ class Policy(NamedTuple):
 
     def for_work(self) -> Policy:
         """The same with the defaults of ``work``, in the place of those of ``take``."""
-        pauses = self.pauses_seconds or WORK_PAUSES_SECONDS
-        return self._replace(pauses_seconds=pauses, strict_attempts=bool(self.strict_attempts))
+        return self._replace(pauses_seconds=self.pauses_seconds or WORK_PAUSES_SECONDS)
 
 
 def _pause_seconds(pauses: tuple[float, ...], times: int) -> float:
