@@ -286,13 +286,14 @@ def test_a_crash_in_a_strict_attempt(start_worker, jobs):
 
 
 def test_the_process_pool(start_worker):
-    result = shop.act.using(backend="retrying").enqueue("hang", "crash", "raise")
+    result = shop.act.using(backend="retrying").enqueue("hang", "crash", "raise", "raise")
     other = shop.async_echo.using(backend="retrying").enqueue()
     worker = start_worker(
         "--backend=retrying", "--pool=process", "--job-timeout=2", "--until-empty"
     )
     assert worker.wait() == 0, worker.output
-    assert outcome(result) == ("FAILED", 3, [TimeoutError, JobFailed, shop.SoldOut])
+    errors = [TimeoutError, JobFailed, shop.SoldOut, shop.SoldOut]  # the crash does not count
+    assert outcome(result) == ("FAILED", 4, errors)
     assert outcome(other) == ("SUCCESSFUL", 1, [])
     with pytest.raises(CommandError, match="call_command"):
         drain("--pool=process")

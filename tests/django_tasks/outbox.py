@@ -502,7 +502,7 @@ def test_a_row_says_whether_its_task_runs_at_most_once(moving, jobs):
     for _ in results:
         with pytest.raises(KeyboardInterrupt), jobs.take(wait_seconds=0):
             raise KeyboardInterrupt
-    assert ids(jobs.dead) == [job_id(each) for each in results[1::2]]
+    assert ids(jobs.dead_letters) == [job_id(each) for each in results[1::2]]
 
 
 def test_sites_and_backends_that_share_a_database_do_not_mix():
