@@ -291,7 +291,7 @@ class PoolTests(SynchronousTestCase):
 
     def test_reports_and_traces_cross_the_processes(self):
         self.module.write_text(APPLICATION + TRACED)
-        output, _ = self.drain("chain", "--attempts 2", "queues")
+        output, _ = self.drain("chain", "--attempts 2 --strict-attempts", "queues")
         dead = self.jobs.show("report")
         self.assertEqual((dead.state, dead.error[:16]), ("dead", "KeyError: 'half'"))
         self.assertIn("in report", dead.traceback)

@@ -14,6 +14,8 @@ from tests.processes.nodes import KVCLI, Processes
 
 APPLICATION = """
 import asyncio, atexit, os, signal, subprocess, threading, time
+from contextlib import suppress
+from kvtwist.errors import JobFailed
 from kvtwist import aio, blocking
 from kvtwist.workers import plan, process
 
@@ -23,12 +25,14 @@ kv, async_kv = blocking.Client(), aio.Client()
 
 def plain(job):
     print(f"began {job.value.decode()}\\n", end="", flush=True)
-    kv.queue("gates").wait(job.value.decode())
+    with suppress(JobFailed):  # a cancel opens the gate
+        kv.queue("gates").wait(job.value.decode())
     kv.put("fenced", "", held=job)
 
 async def task(job):
     print("began", job.value.decode(), flush=True)
-    await async_kv.queue("gates").wait(job.value.decode())
+    with suppress(JobFailed):
+        await async_kv.queue("gates").wait(job.value.decode())
     await async_kv.put("fenced", "", held=job)
 
 def hang(job):
