@@ -90,7 +90,7 @@ class ExampleTests(SynchronousTestCase):
                 f"SMTP_SERVER=127.0.0.1:{server.getsockname()[1]}",
             )
             worker = processes.run(("env", *variables, sys.executable, shop.__file__), "worker")
-            worker.wait_for("'order:7'.* comes back in 5 s")
+            worker.wait_for("'order:7'.* attempt 1, .* comes back in [5-7]")
             server.listen()
             self.assertIn(b"To: alice@example.com", received_mail(server))
         shop.kv.wait("receipts-sent", 0, timeout_seconds=SECONDS_MAX)
