@@ -70,7 +70,7 @@ def shared_client(**overrides: Any) -> Client:
                 ", and EVICTABLE, IGNORE_EXCEPTIONS, IGNORE_ADD_EXCEPTIONS and CONSISTENCY"
                 " in the OPTIONS of a cache"
             )
-        if options["peers"] is None:
+        if options["peers"] is None and not defaults["peers"]:
             raise ImproperlyConfigured(
                 f"kvtwist needs the addresses of its nodes: set the variable {PEERS_VARIABLE}, or "
                 'the setting KVTWIST = {"peers": ":8001"}'
