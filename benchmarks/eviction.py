@@ -194,18 +194,18 @@ def sessions() -> str:
     )
 
 
-def large(bound_bytes: int, seconds: float) -> str:
+def large(bound_bytes: int, value_bytes: int, seconds: float) -> str:
     """A full cache of many keys, which must be scanned: the nodes' CPU time, and another client."""
     with running(bound_bytes) as site:
         nodes, bystander = site.nodes, site.nodes.load()
-        for _ in range(bound_bytes // FRAGMENT_BYTES // 500):
-            values = {f"page:{os.urandom(8).hex()}": os.urandom(FRAGMENT_BYTES) for _ in range(500)}
+        for _ in range(bound_bytes // (value_bytes + RECORD_BYTES) // 500):
+            values = {f"page:{os.urandom(8).hex()}": os.urandom(value_bytes) for _ in range(500)}
             site.caches[True].set_many(values, None)
 
         def measure(evicts: bool) -> tuple[float, float, int]:
             before, end = nodes.cpu_seconds(), time.monotonic() + seconds
             bystander.ask(f"put 100 1 {seconds}")
-            sets = site.crawl(CRAWLERS, FRAGMENT_BYTES, lambda _: time.monotonic() < end, evicts)
+            sets = site.crawl(CRAWLERS, value_bytes, lambda _: time.monotonic() < end, evicts)
             return (nodes.cpu_seconds() - before) / sets, bystander.sample(seconds).p99_ms, sets
 
         terms = [each.term for each in site.replicas(nodes.addresses[0])]
@@ -255,6 +255,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", action="append", choices=rows, help="a row; may be repeated")
     parser.add_argument("--large-mib", type=int, default=1024, help="the bound of the row large")
+    parser.add_argument("--value-bytes", type=int, default=FRAGMENT_BYTES, help="of the row large")
     parser.add_argument("--seconds", type=float, default=60, help="of each half of the row large")
     options, about = parser.parse_args(), facts()
     settings.configure(SECRET_KEY="benchmark")
@@ -268,7 +269,7 @@ def main() -> None:
         if "sessions" in only:
             print(sessions(), flush=True)
         if "large" in only:
-            print(large(options.large_mib * MIB, options.seconds), flush=True)
+            print(large(options.large_mib * MIB, options.value_bytes, options.seconds), flush=True)
         if "hits" in only:
             print(hit_rate(), flush=True)
     print(about)

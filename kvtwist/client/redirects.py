@@ -48,7 +48,8 @@ def _from_text(text: str) -> Redirect:
         raise ConfigurationError(f"only the pytest fixtures may set {VARIABLE}: unset it") from None
 
 
-active: Redirect | None = _from_text(os.environ[VARIABLE]) if os.environ.get(VARIABLE) else None
+inherited: Final = _from_text(os.environ[VARIABLE]) if os.environ.get(VARIABLE) else None
+active: Redirect | None = inherited
 
 is_suspended = False
 """Whether the present test has turned the redirection off, also for clients of earlier tests."""
@@ -69,15 +70,23 @@ def redirect_of(peers: Iterable[Address]) -> Redirect | None:
 def in_django_tests(peers: Iterable[Address] | None) -> Redirect | None:
     """Return `kvtwist.testing.django_cluster.redirect_for` while Django's tests run.
 
-    Django's runners and pytest-django call ``setup_test_environment`` in each process. Its public
-    trace, ``mail.outbox``, also appears in a server with the ``locmem`` mail backend.
+    Django's runners call ``setup_test_environment`` in each process. Its public trace,
+    ``mail.outbox``, also appears in a server with the ``locmem`` mail backend.
     """
-    utils = sys.modules.get("django.test.utils")
-    if is_suspended or not utils or not hasattr(getattr(utils, "_TestState", None), "saved_data"):
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    if is_suspended or not (hasattr(state, "saved_data") or is_pytest_django()):
         return None
     # By name, because no program but a test may depend on that layer.
     found: Redirect | None = import_module("kvtwist.testing.django_cluster").redirect_for(peers)
     return found
+
+
+def is_pytest_django() -> bool:
+    """Whether this process runs pytest-django, and has loaded Django's models."""
+    if "pytest_django.plugin" not in sys.modules or "PYTEST_VERSION" not in os.environ:
+        return False
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return apps is not None and bool(apps.models_ready)
 
 
 def note_dialed(peers: tuple[Address, ...]) -> None:

@@ -26,5 +26,6 @@ class KvtwistConfig(AppConfig):  # type: ignore[misc]
         """Let ``manage.py check`` see the schedules: importing Django's tasks adds their check."""
         checks.register(check_session_engine, checks.Tags.caches)
         checks.register(redirect_tests)
+        redirect_tests()
         if django.VERSION >= (6,):
             from django import tasks  # noqa: F401

@@ -12,7 +12,10 @@ from kvtwist.django.session_engines import session_engine_errors
 
 
 def redirect_tests(**_: Any) -> list[checks.Error]:
-    """Django's runner checks before the first test, whose subprocesses need the redirection."""
+    """Start the node before the first test, whose subprocesses need the redirection.
+
+    Django's runner calls this as a check. pytest-django runs none, so the app calls it too.
+    """
     from kvtwist.client import redirects
 
     with suppress(ImproperlyConfigured):  # a test that uses a client gets that error

@@ -42,12 +42,18 @@ def redirect_for(peers: Iterable[Address] | None) -> redirects.Redirect | None:
         if {*peers}.difference(own).isdisjoint(real | exported_peers()):
             return None
     with _lock:
-        if redirects.active is None and (error := _start().exception()):
+        if _needs_node() and (error := _start(TemporaryCluster.of_plugin).exception()):
             raise ImproperlyConfigured(
                 "tests must not use the real kvtwist cluster, and no temporary node can start. If "
                 f"the cluster is meant for tests, set {NO_REDIRECT} = True. The cause: {error}"
             )
     return redirects.active
+
+
+def _needs_node() -> bool:
+    """Each worker of pytest-xdist gets its own, so that it can clear its cache."""
+    is_inherited = redirects.active is redirects.inherited
+    return redirects.active is None or (is_inherited and redirects.is_pytest_django())
 
 
 def is_turned_off() -> bool:
@@ -79,7 +85,7 @@ def _peers_in_settings() -> Iterator[Any]:
 
 
 @cache
-def _start() -> Future[None]:
+def _start(of_plugin: TemporaryCluster | None) -> Future[None]:
     """A node ends with the thread that has started it, so it gets one that never ends."""
     started = Future[None]()
     real = addresses_in_settings()
@@ -89,11 +95,11 @@ def _start() -> Future[None]:
         try:
             if is_windows:
                 raise OSError("nodes need Linux or macOS")
-            if (cluster := TemporaryCluster.of_plugin) is None:
+            if of_plugin is None:
                 option = "kvtwist_start_seconds of KvtwistRunner"
                 TemporaryCluster(real, START_SECONDS, option, nodes=1).redirect_until_exit()
             else:
-                cluster.redirect_whole_run(real)
+                of_plugin.redirect_whole_run(real)
         except Exception as error:
             started.set_exception(error)
         else:

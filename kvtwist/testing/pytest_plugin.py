@@ -32,6 +32,7 @@ from kvtwist.testing.temporary_cluster import (
     START_SECONDS,
     VARIABLES,
     TemporaryCluster,
+    end_redirect_until_exit,
     set_variables,
     start_nodes,
 )
@@ -217,8 +218,11 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if _SESSION not in config.stash:
+        end_redirect_until_exit()  # pytest-django loads the apps before any ``conftest.py``
         config.stash[_SESSION] = _Session(config)
         config.addinivalue_line("markers", f"{_NO_REDIRECT}: redirect no client in this test.")
+        if (checks := sys.modules.get("kvtwist.django.checks")) is not None:
+            checks.redirect_tests()
 
 
 @pytest.hookimpl(trylast=True)

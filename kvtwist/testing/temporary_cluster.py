@@ -68,6 +68,11 @@ _before_exit = getattr(threading, "_register_atexit", atexit.register)
 """Calls a function before Python waits for the remaining threads, and runs its exit handlers."""
 
 
+def end_redirect_until_exit() -> None:
+    """Undo `TemporaryCluster.redirect_until_exit`, for a pytest plugin that is loaded later."""
+    _until_exit.close()
+
+
 def _stop_at_exit(processes: Processes) -> None:
     _finished_runs.callback(shutil.rmtree, processes.directory, ignore_errors=True)
     _finished_runs.callback(processes.close)

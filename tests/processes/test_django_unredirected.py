@@ -20,6 +20,8 @@ KVTWIST = {"timeout_seconds": 20}
 if "NO_CACHE" in os.environ:
     del CACHES, TASKS
     INSTALLED_APPS = ["kvtwist.django"]
+if "APP" in os.environ:
+    INSTALLED_APPS += ["kvtwist.django"]
 if "OFF" in os.environ:
     KVTWIST_NO_REDIRECT = json.loads(os.environ["OFF"])
 if "NAMED" in os.environ:
@@ -87,6 +89,14 @@ class First(SimpleTestCase):
         program = "from kvtwist.blocking import Client; Client().put('own', '')"
         subprocess.run([sys.executable, "-c", program], check=True)
 """
+COLLECTING = """
+from store import cache, kv
+cache.clear()
+kv.put("own", "")
+
+def test():
+    pass
+"""
 BROKEN = """
 from kvtwist.testing import processes
 processes.TWISTD = ("false",)
@@ -110,7 +120,8 @@ class UnredirectedTests(ProjectCase):
     def setUp(self):
         super().setUp()
         files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING, "spawning": SPAWNING}
-        for name, text in (files | {"marked": MARKED, "broken": BROKEN}).items():
+        files |= {"marked": MARKED, "broken": BROKEN, "collecting": COLLECTING}
+        for name, text in files.items():
             (self.processes.directory / f"{name}.py").write_text(text)
 
     def python(self, *arguments, **variables):
@@ -163,6 +174,19 @@ class UnredirectedTests(ProjectCase):
 
     def test_pytest_without_the_plugin(self):
         self.assert_ends(self.pytest("clearing.py", EARLY=1), 0, "2 passed")
+
+    def test_pytest_during_collection(self):
+        self.assert_ends(self.pytest("collecting.py"), 0, "1 passed")
+
+    def test_pytest_and_a_subprocess_before_any_client(self):
+        self.assert_ends(self.pytest("spawning.py", NO_CACHE=1), 0, "1 passed")
+
+    def test_pytest_with_the_plugin_in_a_conftest(self):
+        conftest = self.processes.directory / "conftest.py"
+        conftest.write_text('pytest_plugins = ["kvtwist.testing.pytest_plugin"]')
+        self.assert_ends(self.pytest("spawning.py", NO_CACHE=1), 0, "1 passed")
+        self.assert_ends(self.pytest("marked.py", APP=1), 0, "2 passed")
+        self.assert_clears(self.pytest("clearing.py", "--kvtwist-no-redirect", APP=1))
 
     def test_pytest_with_the_plugin(self):
         plugin = ("-p", "kvtwist.testing.pytest_plugin")
