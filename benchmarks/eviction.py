@@ -101,9 +101,14 @@ class Site:
 
 @contextmanager
 def running(
-    bound_bytes: int, layout: str = "one", timeout_seconds: float = 60, ignores: bool = False
+    bound_bytes: int,
+    layout: str = "one",
+    timeout_seconds: float = 60,
+    ignores: bool = False,
+    node_count: int = 3,
 ) -> Iterator[Site]:
-    with Nodes.running(3, f"--evictable-bytes-max={bound_bytes}", f"--groups={layout}") as nodes:
+    options = f"--evictable-bytes-max={bound_bytes}", f"--groups={layout}"
+    with Nodes.running(node_count, *options) as nodes:
         site = Site(nodes, timeout_seconds, ignores)
         with site.kv:
             yield site
@@ -194,9 +199,9 @@ def sessions() -> str:
     )
 
 
-def large(bound_bytes: int, value_bytes: int, seconds: float) -> str:
+def large(bound_bytes: int, value_bytes: int, node_count: int, seconds: float) -> str:
     """A full cache of many keys, which must be scanned: the nodes' CPU time, and another client."""
-    with running(bound_bytes) as site:
+    with running(bound_bytes, node_count=node_count) as site:
         nodes, bystander = site.nodes, site.nodes.load()
         for _ in range(bound_bytes // (value_bytes + RECORD_BYTES) // 500):
             values = {f"page:{os.urandom(8).hex()}": os.urandom(value_bytes) for _ in range(500)}
@@ -256,6 +261,7 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=rows, help="a row; may be repeated")
     parser.add_argument("--large-mib", type=int, default=1024, help="the bound of the row large")
     parser.add_argument("--value-bytes", type=int, default=FRAGMENT_BYTES, help="of the row large")
+    parser.add_argument("--nodes", type=int, default=3, help="of the row large")
     parser.add_argument("--seconds", type=float, default=60, help="of each half of the row large")
     options, about = parser.parse_args(), facts()
     settings.configure(SECRET_KEY="benchmark")
@@ -269,7 +275,8 @@ def main() -> None:
         if "sessions" in only:
             print(sessions(), flush=True)
         if "large" in only:
-            print(large(options.large_mib * MIB, options.value_bytes, options.seconds), flush=True)
+            sizes = options.large_mib * MIB, options.value_bytes, options.nodes
+            print(large(*sizes, options.seconds), flush=True)
         if "hits" in only:
             print(hit_rate(), flush=True)
     print(about)
