@@ -102,6 +102,21 @@ class DistantClientTests(DistantCase):
         self.assertEqual(await self.put_within(0.65), (False, Unavailable))
 
     @simulated
+    async def test_neither_is_a_key_of_a_bulk_write(self):
+        await self.abandon()
+        with self.assertRaises(ManyFailed) as raised:
+            await self.kv.with_timeout(0.65).put_many({"k": "new"})
+        self.assertIsInstance(raised.exception.errors["k"], Unavailable)
+        await self.sleep(1)
+        self.assertNotEqual(await self.contents(), {"k": "new"})
+
+    @simulated
+    async def test_a_bulk_write_is_sent_if_its_answer_can_come_in_time(self):
+        await self.abandon()
+        await self.kv.with_timeout(1).put_many({"k": "new"})
+        self.assertEqual(await self.contents(), {"k": "new"})
+
+    @simulated
     async def test_a_put_is_sent_if_its_answer_can_come_in_time(self):
         """It comes after the deadline and its grace, but before the next tick of the timeouts."""
         await self.abandon()

@@ -442,6 +442,13 @@ class WriteAttempts:
         self._arguments: Values | None = None  # only while an attempt may still be carried out
         self.is_unknown = False
 
+    @property
+    def has_session(self) -> bool:
+        return self._session is not None
+
+    def partition_of(self, key: bytes) -> int:
+        return partition_of(key, len(self._sessions.by_partition))
+
     def try_begin(self, command: type[amp.Command], partition: int) -> bool:
         """Reserve a place in the partition's session, without waiting.
 
