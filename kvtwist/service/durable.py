@@ -170,7 +170,7 @@ def assemble(
             **host.responders(),
             **controller.responders(),
             **coordinator.responders(),
-            **BulkRequests(router, partitions, limits).responders(),
+            **BulkRequests(router, partitions, limits, has_log=True).responders(),
             **ObserveRequests(router, holds.observe).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
             **RangeChanges(router, partitions).responders(),

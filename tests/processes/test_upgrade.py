@@ -42,6 +42,8 @@ with Client(sys.argv[1], timeout_seconds=15) as kv:
     while not os.path.exists("enough"):
         count += 1
         assert {{*kv.transaction(*map(Increment, {ACCOUNTS}))}} == {{count}}
+        versions = kv.put_many({{"{{old}}%d" % at: "" for at in range(50)}})
+        assert len({{*versions.values()}}) == 50
         print(count)
         time.sleep(0.02)
 """
@@ -49,7 +51,7 @@ with Client(sys.argv[1], timeout_seconds=15) as kv:
 
 @contextmanager
 def load(peers: str, banks: Banks) -> Iterator[History]:
-    """Two clients of today's release work on a thread, and three more on *banks*."""
+    """Clients of today's release work on a thread: on a history, in bulk, and on *banks*."""
     history, is_over = History(time.monotonic), Event()
 
     async def transact(reactor: LoopReactor, banks: Banks, number: int) -> None:
@@ -62,13 +64,25 @@ def load(peers: str, banks: Banks) -> Iterator[History]:
             await teller.read_all(bank)
         await kv.close()
 
+    async def write_in_bulk(reactor: LoopReactor) -> None:
+        """The keys are in one partition. A key that is deleted twice would be missing."""
+        kv = client.Client(reactor, peers, timeout_seconds=15)
+        keys = [f"{{bulk}}{number}" for number in range(200)]
+        while not is_over.is_set():
+            versions = await kv.put_many(dict.fromkeys(keys, "value"))
+            found = await kv.get_many(keys)
+            assert {key: each.version for key, each in found.items()} == versions
+            assert await kv.delete_many(keys) == dict.fromkeys(keys, True)
+            await deferLater(reactor, 0.25)
+        await kv.close()
+
     async def work() -> None:
         loop, keys = asyncio.get_running_loop(), Keys.of(PARTITIONS, 2)
         reactor, addresses = LoopReactor(loop), [f"127.0.0.1{each}" for each in peers.split(",")]
         workers = [
             Worker(reactor, f"c{at}", addresses, keys, history, Random(at), 15) for at in (1, 2)
         ]
-        programs = [each.run() for each in workers]
+        programs = [write_in_bulk(reactor), *(each.run() for each in workers)]
         programs += [transact(reactor, banks, number) for number in range(3)]
         runs = [Deferred.fromCoroutine(each).asFuture(loop) for each in programs]
         await asyncio.to_thread(is_over.wait)

@@ -3,7 +3,7 @@
 Clusters on disk and in memory use the same state machine. Start with `machine`. The other modules:
 
 * `commands`: what a log entry can ask for
-* `operations`: what put, delete, increment and get do to one record
+* `operations` and `execution`: put, delete, increment, touch and get, and what they do
 * `outcomes` and `answers`: the results
 * `sessions`: why a client can safely retry a write
 * `partition_state`: all data of a partition, in a `sorted_map`

@@ -7,6 +7,7 @@ Answers to writes also have a byte format, because a session stores them for ret
     Answer
     +-- Written             all operations succeeded
     +-- NotWritten          a condition or an operation failed: nothing was changed
+    +-- AnsweredEach        an answer for each write of a `BulkWrite`
     +-- SessionOpened
     +-- Expired
     +-- Advanced
@@ -68,6 +69,13 @@ class NotWritten:
     """
 
     failures: tuple[Failure, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AnsweredEach:
+    """The answers to the writes of a `kvtwist.core.state.commands.BulkWrite`, in their order."""
+
+    answers: tuple[Answer, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,8 +231,24 @@ Refused: TypeAlias = (
 )
 
 Answer: TypeAlias = (
-    WriteAnswer | SessionOpened | Expired | Advanced | GenerationSet | Voted | Settled | Refused
+    WriteAnswer
+    | AnsweredEach
+    | SessionOpened
+    | Expired
+    | Advanced
+    | GenerationSet
+    | Voted
+    | Settled
+    | Refused
 )
+
+
+def has_written(answer: Answer) -> bool:
+    """Whether a client's write in this entry has succeeded."""
+    if isinstance(answer, AnsweredEach):
+        return any(map(has_written, answer.answers))
+    return isinstance(answer, Written)
+
 
 RESULTS_MAX: Final = 255
 """Only a transaction has more results."""

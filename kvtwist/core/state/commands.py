@@ -17,7 +17,7 @@ generation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final, TypeAlias
@@ -55,7 +55,7 @@ EXPIRED_PER_ENTRY = 1024
 """The default limit of one `Expire`. Such an entry takes some milliseconds."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Write:
     """Operations that all take place, or none of them. They need all conditions to hold at the
     start.
@@ -71,13 +71,31 @@ class Write:
         again.
     """
 
-    stamp_ms: int
-    generation: int
-    session: int
-    seq: int
-    lowest_unanswered: int
-    operations: tuple[Operation, ...]
-    conditions: tuple[VersionCondition, ...] = ()
+    stamp_ms: Final[int]
+    generation: Final[int]
+    session: Final[int]
+    seq: Final[int]
+    lowest_unanswered: Final[int]
+    operations: Final[tuple[Operation, ...]]
+    conditions: Final[tuple[VersionCondition, ...]]
+
+    def __init__(
+        self,
+        stamp_ms: int,
+        generation: int,
+        session: int,
+        seq: int,
+        lowest_unanswered: int,
+        operations: tuple[Operation, ...],
+        conditions: tuple[VersionCondition, ...] = (),
+    ) -> None:
+        self.stamp_ms = stamp_ms
+        self.generation = generation
+        self.session = session
+        self.seq = seq
+        self.lowest_unanswered = lowest_unanswered
+        self.operations = operations
+        self.conditions = conditions
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,9 +183,42 @@ class SinglePut:
         self.ttl_ms = ttl_ms
 
 
-Command: TypeAlias = Write | OpenSession | Expire | Advance | SetGeneration | Step
+@dataclass(frozen=True, slots=True)
+class BulkWrite:
+    """Writes of one operation each, which share only their entry. It needs cluster version 6.
+
+    Each has the same effect and answer as in an entry of its own. So a retry may come in any
+    command, and a write that is refused or fails does not affect the others.
+
+    :ivar writes: at most `OPERATIONS_MAX`, without conditions. All have this *stamp_ms*.
+    """
+
+    stamp_ms: int
+    writes: tuple[Write | SinglePut, ...]
+
+
+Command: TypeAlias = Write | BulkWrite | OpenSession | Expire | Advance | SetGeneration | Step
 Logged: TypeAlias = Command | SinglePut | JointCommit
 """What an entry of any log can have: see `kvtwist.core.state.entries`."""
+
+
+def keys_of(bulk: BulkWrite) -> list[bytes]:
+    return [
+        each.key if isinstance(each, SinglePut) else each.operations[0].key for each in bulk.writes
+    ]
+
+
+def operations_of(command: Logged) -> Sequence[Operation]:
+    """The operations that *command* carries, in all its parts."""
+    if isinstance(command, SinglePut):
+        return (Put(command.key, command.value, command.ttl_ms),)
+    if isinstance(command, Write):
+        return command.operations
+    if isinstance(command, BulkWrite):
+        return [operations_of(each)[0] for each in command.writes]
+    if isinstance(command, JointCommit):
+        return [each for _, _, part in command.shares for each in part.operations]
+    return command.part.operations if isinstance(command, (Prepare, Commit, Begin)) else ()
 
 
 def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
@@ -176,6 +227,8 @@ def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
         return {write.key: True}
     if isinstance(write, Write):
         return key_uses(write.conditions, write.operations)
+    if isinstance(write, BulkWrite):
+        return dict.fromkeys(keys_of(write), True)
     return write.part.uses() if isinstance(write, Commit) else {}
 
 
@@ -187,16 +240,8 @@ def stored_bytes(command: Logged) -> int:
     """
     if isinstance(command, SinglePut):
         return _RECORD_BYTES + len(command.key) + len(command.value)
-    if isinstance(command, JointCommit):
-        return sum([_stored_bytes(share[2].operations) for share in command.shares])
-    if isinstance(command, (Prepare, Commit, Begin)):
-        return _stored_bytes(command.part.operations)
-    return _stored_bytes(command.operations) if isinstance(command, Write) else 0
-
-
-def _stored_bytes(operations: tuple[Operation, ...]) -> int:
     size_bytes = 0
-    for each in operations:
+    for each in operations_of(command):
         if isinstance(each, Put):
             size_bytes += _RECORD_BYTES + len(each.key) + len(each.value)
         elif isinstance(each, Increment):
@@ -206,6 +251,8 @@ def _stored_bytes(operations: tuple[Operation, ...]) -> int:
 
 _RECORD_BYTES: Final = 64
 _WRITE: Final = Struct(">QQQQQBB")
+_BULK: Final = Struct(">QB")
+_WHOSE: Final = Struct(">QQQQ")
 _THREE = Struct(">QQQ")
 _EXPIRE = Struct(">QQI")
 _ADVANCE = Struct(">Q")
@@ -217,6 +264,7 @@ _ONE_PUT: Final = bytes((0, 1, 1))
 """The counts and kinds in a `SinglePut`: no condition, one operation, an unconditional put."""
 
 _WRITE_KIND: Final = KIND.pack(1, 2)
+_BULK_KIND: Final = KIND.pack(15, 1)
 _OPEN_KIND = KIND.pack(2, 1)
 _EXPIRE_KIND = KIND.pack(4, 1)
 _ADVANCE_KIND = KIND.pack(5, 1)
@@ -234,6 +282,8 @@ def encode(command: Command | SinglePut) -> bytes:
     match command:
         case Write():
             return b"".join(_pieces(command))
+        case BulkWrite():
+            return _encode_bulk(command)
         case OpenSession(stamp_ms, generation, idle_ms):
             return _OPEN_KIND + pack(_THREE, stamp_ms, generation, idle_ms)
         case Expire(stamp_ms, until_ms, limit):
@@ -316,6 +366,34 @@ def _pieces(write: Write) -> list[bytes]:
     return pieces
 
 
+def _encode_bulk(bulk: BulkWrite) -> bytes:
+    if len(bulk.writes) > OPERATIONS_MAX:
+        raise ValueError(f"an entry has at most {OPERATIONS_MAX} writes, not {len(bulk.writes)}")
+    pieces = [_BULK_KIND, pack(_BULK, bulk.stamp_ms, len(bulk.writes))]
+    for each in bulk.writes:
+        if isinstance(each, Write) and (each.conditions or len(each.operations) != 1):
+            raise ValueError("a write that shares its entry has one operation, and no condition")
+        pieces.append(pack(_WHOSE, each.generation, each.session, each.seq, each.lowest_unanswered))
+        pieces += encode_operation(operations_of(each)[0])
+    return b"".join(pieces)
+
+
+def _read_bulk(reader: FieldReader) -> BulkWrite:
+    stamp_ms, count = reader.fields(_BULK)
+    if count > OPERATIONS_MAX:
+        raise MalformedBytes(f"{count} writes in one entry")
+    writes: list[Write | SinglePut] = []
+    for _ in range(count):
+        generation, session, seq, lowest = reader.fields(_WHOSE)
+        each = read_operation(reader)
+        if isinstance(each, Put) and each.version is None:
+            key, value, ttl_ms = each.key, each.value, each.ttl_ms
+            writes.append(SinglePut(stamp_ms, generation, session, seq, lowest, key, value, ttl_ms))
+        else:
+            writes.append(Write(stamp_ms, generation, session, seq, lowest, (each,)))
+    return BulkWrite(stamp_ms, tuple(writes))
+
+
 def _read_write(reader: FieldReader) -> Write:
     stamp_ms, generation, session, seq, lowest, condition_count, operation_count = reader.fields(
         _WRITE
@@ -338,6 +416,7 @@ def _read_generation(reader: FieldReader) -> SetGeneration:
 
 _READ: Mapping[bytes, Callable[[FieldReader], Command]] = {
     _WRITE_KIND: _read_write,
+    _BULK_KIND: _read_bulk,
     _OPEN_KIND: lambda reader: OpenSession(*reader.fields(_THREE)),
     _EXPIRE_KIND: lambda reader: Expire(*reader.fields(_EXPIRE)),
     _ADVANCE_KIND: lambda reader: Advance(*reader.fields(_ADVANCE)),

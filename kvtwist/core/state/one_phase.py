@@ -34,7 +34,7 @@ def commit_jointly(partitions: Sequence[Entered], commit: JointCommit) -> Answer
         part = commit.shares[at][2]
         if state.transactions.locks and (refusal := locked(state, part.uses())):
             return refusal
-        own, changes, noted = execute(part, state.get, state.revision, state.log_time_ms)
+        own, changes, noted = execute(part, state.find, state.revision, state.log_time_ms)
         executions.append((changes, noted))
         vote = placed(part, own) if state is home else vote_of(part, state.revision, own)
         votes.append((part.operation_positions(), vote))

@@ -123,8 +123,6 @@ Result: TypeAlias = Changed | Unchanged | Counted | Found
 Failure: TypeAlias = Mismatch | NotNumeric | SumOutOfRange | FoundTooMuch
 Outcome: TypeAlias = Result | Failure
 
-FAILURES = (Mismatch, NotNumeric, SumOutOfRange, FoundTooMuch)
-
 FOUND_BYTES_MAX: Final = 32 << 10
 """The limit for all values in the outcomes of one write. A session stores them for retries."""
 
@@ -159,9 +157,9 @@ def encode_outcome(outcome: Outcome) -> list[bytes]:
 
     :raises ValueError: when a field is out of bounds.
     """
+    if isinstance(outcome, Changed):  # most outcomes, and `match` is slow
+        return [b"\x01", pack(_CHANGED, outcome.version)]
     match outcome:
-        case Changed(version):
-            return [b"\x01", pack(_CHANGED, version)]
         case Unchanged():
             return [b"\x02"]
         case Counted(version, number):
@@ -182,7 +180,7 @@ def encode_outcome(outcome: Outcome) -> list[bytes]:
 def read_result(reader: FieldReader) -> Result:
     match reader.byte():
         case 1:
-            return Changed(*reader.fields(_CHANGED))
+            return Changed(reader.fields(_CHANGED)[0])
         case 2:
             return Unchanged()
         case 3:

@@ -42,7 +42,7 @@ from kvtwist.core.state.execution import Execution, admit, execute, locked, stor
 from kvtwist.core.state.outcomes import Changed, Result, Unchanged, without_large_values
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.plan import join
-from kvtwist.core.state.records import UNASSIGNED, StateRecord
+from kvtwist.core.state.records import UNASSIGNED, RecordTuple
 from kvtwist.core.state.sessions import Session
 from kvtwist.core.state.steps import (
     ABORT,
@@ -104,7 +104,7 @@ def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit
         return refused
     if not commit.part.positions and (undecided := _undecided(state, commit)):
         return undecided
-    own, changes, noted = execute(commit.part, state.get, state.revision, state.log_time_ms)
+    own, changes, noted = execute(commit.part, state.find, state.revision, state.log_time_ms)
     answer = _joined(commit, placed(commit.part, own))
     if isinstance(answer, Written):
         store_changes(state, history, changes, noted)
@@ -163,8 +163,8 @@ def refusal(
 
 
 def execute_intent(state: PartitionState, intent: Intent) -> Execution:
-    def get(key: bytes) -> StateRecord | None:
-        return state.get_at(key, intent.log_time_ms)
+    def get(key: bytes) -> RecordTuple | None:
+        return state.find_at(key, intent.log_time_ms)
 
     return execute(intent.part, get, intent.revision, intent.log_time_ms)
 
@@ -175,8 +175,8 @@ def carry_out(state: PartitionState, history: ChangeHistory | None, intent: Inte
     answer, changes, noted = execute_intent(state, intent)
     later = state.revision - intent.revision
     for key, record in changes.items():
-        if later and record is not None and record.version > intent.revision:
-            changes[key] = StateRecord(record.value, record.version + later, record.expires_at_ms)
+        if later and record is not None and record[1] > intent.revision:
+            changes[key] = record[0], record[1] + later, record[2]
     store_changes(state, history, changes, [(at + later, key, new) for at, key, new in noted])
     return answer
 

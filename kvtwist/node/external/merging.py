@@ -49,7 +49,8 @@ class MergedWrites:
 
     def add(self, write: Write) -> bool:
         """Return false if it must wait for the next commit. The first one never has to."""
-        answer, changes, noted = execute(write, self._records.get, self._provisional, self._now_ms)
+        answer, plain, noted = execute(write, self._records.get, self._provisional, self._now_ms)
+        changes = {key: record and StateRecord(*record) for key, record in plain.items()}
         versions: dict[bytes, list[int]] = {}
         for version, key, _ in noted:
             versions.setdefault(key, []).append(version)

@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.raft import Role
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
-from kvtwist.core.state.commands import Logged, SinglePut, Write, uses_of
+from kvtwist.core.state.commands import BulkWrite, Logged, SinglePut, Write, operations_of, uses_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Delete, Touch
@@ -305,21 +305,21 @@ class RaftPartitions:
 
 def _may_shed(replica: Partition, entry: Logged) -> bool:
     """Not what renews or releases a lock, nor a retry that only fetches its stored answer."""
+    if isinstance(entry, BulkWrite):
+        return any(_may_shed(replica, each) for each in entry.writes)
     if not isinstance(entry, (SinglePut, Write, Commit, JointCommit)):
         return False
-    if not isinstance(entry, SinglePut):
-        if isinstance(entry, JointCommit):
-            operations = tuple([each for share in entry.shares for each in share[2].operations])
-        else:
-            operations = entry.part.operations if isinstance(entry, Commit) else entry.operations
-        if all(isinstance(each, (Touch, Delete)) for each in operations):
-            return False
+    if all(isinstance(each, (Touch, Delete)) for each in operations_of(entry)):
+        return False
     return not replica.stored_answer(entry.generation, entry.session, entry.seq)
 
 
 def _check_turn(replica: Partition, entry: Logged) -> None:
     """A retry that only fetches its stored answer needs no key."""
-    if isinstance(entry, (SinglePut, Write, Commit)):
+    if isinstance(entry, BulkWrite):
+        for each in entry.writes:
+            _check_turn(replica, each)
+    elif isinstance(entry, (SinglePut, Write, Commit)):
         error = replica.lock_queue.refusal(uses_of(entry))
         if error and not replica.stored_answer(entry.generation, entry.session, entry.seq):
             raise error

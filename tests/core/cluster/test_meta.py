@@ -69,7 +69,7 @@ class FormatTests(SynchronousTestCase):
 
     def test_a_later_release(self) -> None:
         """A later format, and a later version of the cluster, are refused."""
-        for old, new in ((b'"format":5', b'"format":6'), (b'_version":1', b'_version":6')):
+        for old, new in ((b'"format":5', b'"format":6'), (b'_version":1', b'_version":7')):
             error = self.assertRaises(ConfigurationError, decode, VECTOR.replace(old, new), 1)
             self.assertIn("use a later kvtwist", str(error))
 

@@ -7,12 +7,15 @@ from hypothesis import strategies as st
 from kvtwist.core.state.answers import NotWritten, WriteAnswer, Written
 from kvtwist.core.state.commands import (
     Advance,
+    BulkWrite,
     Command,
     Expire,
     OpenSession,
     SetGeneration,
     VersionCondition,
     Write,
+    decode_entry,
+    encode,
 )
 from kvtwist.core.state.operations import Delete, Get, Increment, Operation, Put, Touch
 from kvtwist.core.state.outcomes import (
@@ -47,8 +50,17 @@ def tuples_of(parts: st.SearchStrategy[object]) -> st.SearchStrategy[tuple[objec
 
 
 writes = st.builds(Write, u64, u64, u64, u64, u64, tuples_of(operations), tuples_of(conditions))
+
+
+def _bulk_write(stamp_ms, parts):
+    """In the form in which it is decoded."""
+    alone = [Write(stamp_ms, *whose, (operation,)) for *whose, operation in parts]
+    return BulkWrite(stamp_ms, tuple(decode_entry(encode(each)) for each in alone))
+
+
 commands: st.SearchStrategy[Command] = st.one_of(
     writes,
+    st.builds(_bulk_write, u64, tuples_of(st.tuples(u64, u64, u64, u64, operations))),
     st.builds(OpenSession, u64, u64, u64),
     st.builds(Expire, u64, u64, u32),
     st.builds(Advance, u64),

@@ -19,10 +19,12 @@ from kvtwist.core.state.answers import (
 from kvtwist.core.state.commands import (
     OPERATIONS_MAX,
     Advance,
+    BulkWrite,
     Command,
     Expire,
     OpenSession,
     SetGeneration,
+    SinglePut,
     VersionCondition,
     Write,
     decode,
@@ -67,6 +69,14 @@ COMMANDS = {
     "0000000000000000 00 03 07 0001 0000000000000001 6b"
     "08 0001 0000000000000001 0000000000000002 6b"
     "09 0001 ffffffffffffffff 0000000000000003 6b",
+    BulkWrite(
+        1, (SinglePut(1, 2, 3, 5, 4, b"k", b"v", 6), Write(1, 2, 3, 7, 4, (Delete(b"k"),)))
+    ): (
+        "0f01 0000000000000001 02"
+        "0000000000000002 0000000000000003 0000000000000005 0000000000000004"
+        "01 0001 00000001 0000000000000006 6b 76"
+        "0000000000000002 0000000000000003 0000000000000007 0000000000000004 03 0001 6b"
+    ),
     OpenSession(1, 2, 3): "0201 0000000000000001 0000000000000002 0000000000000003",
     Expire(1, 2, 3): "0401 0000000000000001 0000000000000002 00000003",
     Advance(1): "0501 0000000000000001",

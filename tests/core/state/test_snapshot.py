@@ -176,6 +176,6 @@ class SnapshotTests(SynchronousTestCase):
         one.write_once(Put(b"b", b"1"), Put(b"a", b"2"))
         two.write_once(Put(b"x", b"1"), Put(b"a", b"2"))
         two._state.remove(b"x")
-        two._state.put(b"b", one._state.get(b"b"))  # type: ignore[arg-type]
+        two._state.put(b"b", one._state.find(b"b"))  # type: ignore[arg-type]
         self.assertEqual(one.digest(), two.digest())
         self.assertEqual(one.digest(), one.digest())

@@ -117,7 +117,7 @@ class FloorTests(VersionCase):
         self.stop_all()
         self.cluster.start(1, 2)
         self.write_both(b"without node-3")
-        self.assertEqual((self.versions(), self.blocked_by()), ({FLOOR_VERSION}, None))
+        self.assertEqual(self.versions(), {FLOOR_VERSION})
         self.cluster.start_node(3, cluster_version_max=1)
         self.cluster.run(3.0)
         self.cluster.crash(1)

@@ -6,8 +6,8 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.state.answers import Written
-from kvtwist.core.state.commands import SinglePut
+from kvtwist.core.state.answers import AnsweredEach, Written
+from kvtwist.core.state.commands import BulkWrite, Logged, uses_of
 from kvtwist.core.state.outcomes import Changed
 from kvtwist.errors import (
     KvtwistError,
@@ -66,11 +66,11 @@ class ManyTests(SynchronousTestCase):
         late: list[WriteCallback] = []
         submit_write = Partition.submit_write
 
-        def keep(
-            replica: Partition, entry: SinglePut, writer: WriteCallback
-        ) -> KvtwistError | None:
-            if entry.key != b"c":
+        def keep(replica: Partition, entry: Logged, writer: WriteCallback) -> KvtwistError | None:
+            if b"c" not in uses_of(entry):
                 return submit_write(replica, entry, writer)
+            if isinstance(entry, BulkWrite):
+                return Overloaded("so that each key gets an entry")
             late.append(writer)
             return None
 
@@ -100,13 +100,11 @@ class ManyTests(SynchronousTestCase):
     def test_a_refused_key_is_retried(self) -> None:
         """A refused key is retried until the deadline. The other keys are written once."""
         versions = self.put_many()["versions"]
-        refusals = [Overloaded("for a test", setting="uncommitted_bytes_max")] * 2
+        refusals = [Overloaded("for a test", setting="uncommitted_bytes_max")] * 4
         submit_write = Partition.submit_write
 
-        def refuse(
-            replica: Partition, entry: SinglePut, writer: WriteCallback
-        ) -> KvtwistError | None:
-            if entry.key == b"c" and refusals:
+        def refuse(replica: Partition, entry: Logged, writer: WriteCallback) -> KvtwistError | None:
+            if b"c" in uses_of(entry) and refusals:
                 return refusals.pop()
             return submit_write(replica, entry, writer)
 
@@ -135,8 +133,9 @@ class ManyTests(SynchronousTestCase):
         """An invalid answer of the state machine is an error of that key only."""
         self.put_many()
 
-        def odd(_: Partition, __: SinglePut, writer: WriteCallback) -> None:
-            writer.applied(Written(()))
+        def odd(_: Partition, entry: Logged, writer: WriteCallback) -> None:
+            is_joined = isinstance(entry, BulkWrite)
+            writer.applied(AnsweredEach((Written(()),) * len(KEYS)) if is_joined else Written(()))
 
         with mock.patch.object(Partition, "submit_write", odd):
             answer = self.put_many(0.5, b"new")

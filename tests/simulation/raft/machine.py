@@ -88,7 +88,7 @@ class Machine:
         return None
 
     def read(self, key: bytes) -> ClientAnswer:
-        record = self.state.get(key)
+        record = self.state.find(key)
         if record is None:
             return ClientAnswer(version=ABSENT)
         value, version, _ = record

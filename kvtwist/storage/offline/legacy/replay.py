@@ -16,9 +16,11 @@ from struct import Struct
 from kvtwist.core.cluster.groups import FIRST_GENERATION
 from kvtwist.core.raft import EntryKind, Restored
 from kvtwist.core.state.commands import NO_SESSION, Expire, OpenSession, decode
+from kvtwist.core.state.execution import execute
 from kvtwist.core.state.fields import FieldReader, MalformedBytes
-from kvtwist.core.state.operations import Operation, perform, read_operation
-from kvtwist.core.state.records import EXISTS, RecordTuple, StateRecord
+from kvtwist.core.state.operations import Operation, read_operation
+from kvtwist.core.state.records import EXISTS, RecordTuple
+from kvtwist.core.state.steps import Part
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import layout
 from kvtwist.storage.engine import Engine
@@ -159,13 +161,11 @@ class Replay:
     def _perform(self, operation: Operation) -> None:
         if getattr(operation, "version", None) == EXISTS:
             return  # then an ordinary version, which no record had
-        found = self._get(operation.key)
-        before = None if found is None else StateRecord(*found)
-        effect = perform(operation, 0, before, self._revision + 1, self._now_ms)
-        if effect.is_change:
-            self._revision += 1
-            self.key_count += (effect.record is not None) - (before is not None)
-            self._changes[operation.key] = effect.record
+        write = Part((), (operation,), (0,))
+        for version, key, record in execute(write, self._get, self._revision, self._now_ms)[2]:
+            self._revision = version
+            self.key_count += (record is not None) - (self._get(key) is not None)
+            self._changes[key] = record
 
     def _get(self, key: bytes) -> RecordTuple | None:
         if key in self._changes:
