@@ -30,7 +30,7 @@ from freezegun import freeze_time
 from kvtwist.blocking import Client
 from kvtwist.django.tasks import outbox, sweeps
 from kvtwist.django.tasks.queues import TaskQueue
-from kvtwist.errors import OutcomeUnknown, TooLarge, Unavailable
+from kvtwist.errors import DiskFull, OutcomeUnknown, Overloaded, TooLarge, Unavailable
 from kvtwist.testing.processes import Processes
 from tests.django_tasks import contract
 from tests.django_tasks.contract import drain, job_id, outcome, returned, shop, with_backend
@@ -401,10 +401,11 @@ def test_a_sweep_recovers_and_logs_each_outage_once(jobs, caplog):
         assert (caplog.text.count("cannot move"), jobs.count()) == (outages, outages)
 
 
-def test_a_worker_until_empty_fails_if_an_outage_has_left_rows():
+@pytest.mark.parametrize("error", [Unavailable, Overloaded, DiskFull, OperationalError])
+def test_a_worker_until_empty_fails_if_an_error_has_left_rows(error):
     with unmoved():
         result = enqueue()
-    with failing(outbox.Outbox, "move", Unavailable("down")), pytest.raises(CommandError):
+    with failing(outbox.Outbox, "move", error("no")), pytest.raises(CommandError, match="outbox"):
         drain()
     drain()
     assert outcome(result)[0] == "SUCCESSFUL"

@@ -7,12 +7,12 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from django.db import connections
+from django.db import Error, connections
 
 from kvtwist.django.tasks.outbox import NO_QUERIES, MissingTable, has_engine, outbox_database
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.transactions import is_open
-from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
@@ -24,15 +24,15 @@ NO_TABLE_SECONDS: Final = 60.0
 
 
 @contextmanager
-def sweeping(queues: Sequence[TaskQueue], is_once: bool) -> Generator[None]:
+def sweeping(queues: Sequence[TaskQueue], until_empty: bool) -> Generator[None]:
     """Sweep on a thread during the block, or once before it. A failed sweep stops no job.
 
-    :raises Unavailable: after the block, if the single sweep has met an outage.
+    :raises Unavailable: after the block, if the single sweep met an error of the cluster or of SQL.
     """
     sweeper = _Sweeper(queues)
     if command_line.CHILD:
         pass  # the pool's parent sweeps
-    elif not is_once:
+    elif not until_empty:
         threading.Thread(target=sweeper.repeat, name="kvtwist-outbox", daemon=True).start()
     elif is_open(outbox_database()):  # the caller's own rows may still be rolled back
         thread = threading.Thread(target=sweeper.sweep_apart, args=(None,), daemon=True)
@@ -44,8 +44,8 @@ def sweeping(queues: Sequence[TaskQueue], is_once: bool) -> Generator[None]:
         yield
     finally:
         sweeper.stopped.set()
-    if is_once and any(issubclass(each, Unavailable | OutcomeUnknown) for each in sweeper.errors):
-        raise Unavailable("an outage has left tasks in the outbox: run the worker again")
+    if until_empty and any(issubclass(each, KvtwistError | Error) for each in sweeper.errors):
+        raise Unavailable("tasks may be left in the outbox (see the log): run the worker again")
 
 
 class _Sweeper:
