@@ -83,8 +83,7 @@ class TaskQueue:
             strict_attempts=bool(options.strict_attempts),  # one attempt is the default here
             jitter=options.jitter,
         )
-        is_once = options.attempts_max == 1 and bool(options.strict_attempts)
-        self.outbox = Outbox(self._kv, options.prefix + name, is_once)
+        self.outbox = Outbox(self._kv, options.prefix + name, self.jobs._is_once)
 
     def add(self, call: Call, due_at: datetime | None) -> Any:
         """Store a job, or a row of the caller's SQL transaction, and return its ``TaskResult``.
