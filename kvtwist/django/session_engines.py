@@ -37,7 +37,7 @@ def session_engine_errors(cache_class: type) -> list[checks.Error]:
         return []  # Django reports that
     if not issubclass(store, cache.SessionStore | cached_db.SessionStore):
         return []
-    if not issubclass(backend, cache_class):
+    if not (isinstance(backend, type) and issubclass(backend, cache_class)):
         return []
     return [
         checks.Error(

@@ -1,5 +1,6 @@
 """Which entries of a cache the nodes may evict, and the keys of a second site."""
 
+from django.core.cache.backends.locmem import LocMemCache
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import SystemCheckError
@@ -93,6 +94,10 @@ class SecondSiteTests(DjangoCase):
                 self.assertRaisesRegex(ImproperlyConfigured, "KVTWIST_PREFIX", KvtwistCache, "", {})
 
 
+def local_cache(location, params):
+    return LocMemCache(location, params)
+
+
 class SessionEngineTests(DjangoCase):
     def errors(self, engine, backend=BACKEND):
         ours = {"INSTALLED_APPS": ["kvtwist.django"], "CACHES": {"default": {"BACKEND": backend}}}
@@ -108,6 +113,10 @@ class SessionEngineTests(DjangoCase):
                 self.assertRaisesRegex(SystemCheckError, "kvtwist.E100", KvtwistCache, "", {})
                 with override_settings(SILENCED_SYSTEM_CHECKS=["kvtwist.E100"]):
                     KvtwistCache("", {})
+
+    def test_a_backend_may_be_a_function(self):
+        engine = "django.contrib.sessions.backends.cache"
+        self.assertEqual(self.errors(engine, f"{__name__}.local_cache"), [])
 
     def test_sessions_in_this_cache_are_refused(self):
         for name in ("cache", "cached_db"):
