@@ -285,6 +285,15 @@ def test_a_crash_in_a_strict_attempt(start_worker, jobs):
     assert result.started_at < result.finished_at
 
 
+def test_a_rotating_log_that_a_later_import_adds_is_refused(start_worker, tmp_path):
+    source = "import logging.handlers as h; from contextlib import nullcontext as scope\n"
+    source += f"kept = h.TimedRotatingFileHandler({str(tmp_path / 'log')!r})"
+    (tmp_path / "rotating.py").write_text(source)
+    worker = start_worker(f"--pythonpath={tmp_path}", "--job-scope=rotating:scope", "--until-empty")
+    assert worker.wait() == 1, worker.output
+    assert "would rotate" in worker.output and "--pool thread" in worker.output
+
+
 def test_the_process_pool(start_worker):
     result = shop.act.using(backend="retrying").enqueue("hang", "crash", "raise", "raise")
     other = shop.async_echo.using(backend="retrying").enqueue()
