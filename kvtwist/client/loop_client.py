@@ -105,6 +105,8 @@ class LoopClient:
         """
         if redirects.is_suspended:
             return None
+        if redirects.needs_own_node():
+            redirects.in_django_tests(self._peers)
         root, active = self._origin or self, redirects.active
         if active is not None and (root._last_redirect or root._is_redirected_by(active)):
             root._last_redirect = active

@@ -81,6 +81,11 @@ def in_django_tests(peers: Iterable[Address] | None) -> Redirect | None:
     return found
 
 
+def needs_own_node() -> bool:
+    """Whether a worker of pytest-xdist still shares its controller's node, and so its cache."""
+    return active is not None and active is inherited and is_pytest_django()
+
+
 def is_pytest_django() -> bool:
     """Whether this process runs pytest-django, and has loaded Django's models."""
     if "pytest_django.plugin" not in sys.modules or "PYTEST_VERSION" not in os.environ:

@@ -42,18 +42,13 @@ def redirect_for(peers: Iterable[Address] | None) -> redirects.Redirect | None:
         if {*peers}.difference(own).isdisjoint(real | exported_peers()):
             return None
     with _lock:
-        if _needs_node() and (error := _start(TemporaryCluster.of_plugin).exception()):
+        needs_node = redirects.active is None or redirects.needs_own_node()
+        if needs_node and (error := _start(TemporaryCluster.of_plugin).exception()):
             raise ImproperlyConfigured(
                 "tests must not use the real kvtwist cluster, and no temporary node can start. If "
                 f"the cluster is meant for tests, set {NO_REDIRECT} = True. The cause: {error}"
             )
     return redirects.active
-
-
-def _needs_node() -> bool:
-    """Each worker of pytest-xdist gets its own, so that it can clear its cache."""
-    is_inherited = redirects.active is redirects.inherited
-    return redirects.active is None or (is_inherited and redirects.is_pytest_django())
 
 
 def is_turned_off() -> bool:

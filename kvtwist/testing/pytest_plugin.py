@@ -97,7 +97,7 @@ class _Session:
         earlier value and the new one.
     """
 
-    def __init__(self, config: pytest.Config) -> None:
+    def __init__(self, config: pytest.Config, replaced_earlier: Iterable[Address]) -> None:
         self.start_seconds = _start_seconds(_option(config, "kvtwist_start_seconds", "float"))
         self.is_autouse = _is_true(config, "kvtwist_autouse")
         # With ``-p``, only the second has been parsed by now. Otherwise only the first has it.
@@ -110,7 +110,7 @@ class _Session:
                 f"kvtwist_autouse contradicts {_NO_REDIRECT}: add -o kvtwist_autouse=false, or "
                 f"mark single tests with pytest.mark.{_NO_REDIRECT}"
             )
-        replaced = _addresses(_option(config, "kvtwist_redirect", "args"))
+        replaced = {*_addresses(_option(config, "kvtwist_redirect", "args")), *replaced_earlier}
         self.cluster = TemporaryCluster(replaced, self.start_seconds, _START_OPTION)
         self.reached_by_workers: set[str] = set()
         self.changed_variables: list[tuple[str, str | None, str | None]] = []
@@ -218,8 +218,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if _SESSION not in config.stash:
-        end_redirect_until_exit()  # pytest-django loads the apps before any ``conftest.py``
-        config.stash[_SESSION] = _Session(config)
+        # pytest-django loads the apps, and so starts a node, before any ``conftest.py``.
+        config.stash[_SESSION] = _Session(config, end_redirect_until_exit())
         config.addinivalue_line("markers", f"{_NO_REDIRECT}: redirect no client in this test.")
         if (checks := sys.modules.get("kvtwist.django.checks")) is not None:
             checks.redirect_tests()

@@ -68,9 +68,14 @@ _before_exit = getattr(threading, "_register_atexit", atexit.register)
 """Calls a function before Python waits for the remaining threads, and runs its exit handlers."""
 
 
-def end_redirect_until_exit() -> None:
-    """Undo `TemporaryCluster.redirect_until_exit`, for a pytest plugin that is loaded later."""
+def end_redirect_until_exit() -> frozenset[Address]:
+    """Undo `TemporaryCluster.redirect_until_exit`, for a pytest plugin that is loaded later.
+
+    :returns: the addresses that must stay replaced, because imports may have read the variable.
+    """
+    redirect = redirects.active
     _until_exit.close()
+    return redirect.replaced if redirect else frozenset()
 
 
 def _stop_at_exit(processes: Processes) -> None:

@@ -97,6 +97,26 @@ kv.put("own", "")
 def test():
     pass
 """
+READING = """
+import os
+from kvtwist.blocking import Client
+
+PEERS = os.environ["KVTWIST_PEERS"]
+Client(PEERS).put("own", "")
+"""
+LATE = """
+from conftest import PEERS, Client
+
+def test(kvtwist_client):
+    Client(PEERS).put("own", "")
+    assert kvtwist_client.get("own")
+"""
+ALONE = """
+from django.core.cache import cache
+
+def test():
+    assert cache.add("first", 1)
+"""
 BROKEN = """
 from kvtwist.testing import processes
 processes.TWISTD = ("false",)
@@ -121,6 +141,7 @@ class UnredirectedTests(ProjectCase):
         super().setUp()
         files = {"settings": SETTINGS, "store": STORE, "clearing": CLEARING, "spawning": SPAWNING}
         files |= {"marked": MARKED, "broken": BROKEN, "collecting": COLLECTING}
+        files |= {"late": LATE, "alone": ALONE}
         for name, text in files.items():
             (self.processes.directory / f"{name}.py").write_text(text)
 
@@ -187,6 +208,18 @@ class UnredirectedTests(ProjectCase):
         self.assert_ends(self.pytest("spawning.py", NO_CACHE=1), 0, "1 passed")
         self.assert_ends(self.pytest("marked.py", APP=1), 0, "2 passed")
         self.assert_clears(self.pytest("clearing.py", "--kvtwist-no-redirect", APP=1))
+
+    def test_pytest_and_addresses_that_were_read_before_the_plugin(self):
+        conftest = self.processes.directory / "conftest.py"
+        conftest.write_text(READING + 'pytest_plugins = ["kvtwist.testing.pytest_plugin"]')
+        self.assert_ends(self.pytest("late.py", APP=1), 0, "1 passed")
+
+    def test_each_worker_of_xdist_has_its_own_cache(self):
+        if find_spec("xdist") is None:
+            self.skipTest("needs pytest-xdist")
+        (self.processes.directory / "conftest.py").write_text(READING)
+        program = self.pytest("alone.py", "-p", "xdist.plugin", "-n2", "--dist=each")
+        self.assert_ends(program, 0, "2 passed")
 
     def test_pytest_with_the_plugin(self):
         plugin = ("-p", "kvtwist.testing.pytest_plugin")
