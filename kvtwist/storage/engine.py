@@ -26,6 +26,7 @@ class Kind(Enum):
 
 
 _PUT: Final = Kind.PUT  # a global is faster to look up than a member of an enum
+_DELETE: Final = Kind.DELETE
 
 
 class Batch:
@@ -49,7 +50,7 @@ class Batch:
 
     def delete(self, key: bytes) -> None:
         """A missing key is no error."""
-        self.operations.append((Kind.DELETE, key, b""))
+        self.operations.append((_DELETE, key, b""))
         self.size_bytes += len(key)
 
     def delete_range(self, start: bytes, end: bytes) -> None:
@@ -70,7 +71,7 @@ class Batch:
         for kind, key, value in self.operations:
             if kind is _PUT:
                 put(key, value)
-            elif kind is Kind.DELETE:
+            elif kind is _DELETE:
                 other.delete(key)
             else:
                 other.delete_range(key, value)

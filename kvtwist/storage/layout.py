@@ -12,7 +12,8 @@ bytes, big-endian::
     l group index                        an entry of the log
     s group                              the state machine, without what follows
     e group data_version session         a session
-    a group data_version session seq     an answer that the session keeps
+    a group data_version session seq     answers that the session keeps
+                                         (`kvtwist.storage.answers`)
     d group data_version key             a record
     x group data_version time key        a record that expires at that time
     t group data_version name            an item of `kvtwist.core.state.transactions`

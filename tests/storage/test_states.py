@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.state import sessions
 from kvtwist.core.state.commands import (
     Advance,
+    BulkWrite,
     Command,
     Expire,
     OpenSession,
@@ -56,7 +58,14 @@ _writes: st.SearchStrategy[Command] = st.builds(
     st.integers(0, 3),
     st.lists(_operations, min_size=1, max_size=3),
 )
+
+
+def _bulk_write(writes: list[Write]) -> BulkWrite:
+    return BulkWrite(0, tuple(replace(each, operations=each.operations[:1]) for each in writes))
+
+
 _commands: st.SearchStrategy[Command] = st.one_of(
+    st.builds(_bulk_write, st.lists(_writes, min_size=2, max_size=6)),
     _writes,
     _writes,
     _writes,
@@ -193,6 +202,27 @@ class StoredStateTests(SynchronousTestCase):
         self.assertEqual(node.state.machine.data_bytes, expected.data_bytes)
         self.assertEqual(node.state.machine.key_count, expected.key_count)
         self.assertEqual(node.state.machine.next_expiry_ms(), expected.next_expiry_ms())
+
+    def test_the_answers_of_a_bulk_write_share_a_key_until_the_last_is_discarded(self) -> None:
+        def stored() -> tuple[int, list[int]]:
+            node.close()
+            node.restart()
+            (session,) = node.state.freeze().sessions
+            keys = [*node.engine.scan(ANSWER, b"b")]
+            return len(keys), sorted(session.answers)
+
+        writes = [
+            _write(0, 1, seq, 0, [Delete(b"a"), Put(b"a", b"")][seq % 2 :]) for seq in range(4)
+        ]
+        node = small(OpenSession(0, 1, 1000), _bulk_write(writes))
+        answers = dict(node.state.freeze().sessions[0].answers)
+        self.assertEqual(stored(), (1, [0, 1, 2, 3]))
+        self.assertEqual(node.state.freeze().sessions[0].answers, answers)
+        for index, (seq, lowest, expected) in enumerate(
+            [(4, 0, (2, [0, 1, 2, 3, 4])), (5, 3, (3, [3, 4, 5])), (6, 4, (3, [4, 5, 6]))], start=3
+        ):
+            node.apply_command(index, _write(0, 1, seq, lowest, [Put(b"a", b"")]))
+            self.assertEqual(stored(), expected)
 
     def test_what_is_not_in_memory_is_fetched(self) -> None:
         """Records that are not in memory are fetched, so a partition can be larger than the

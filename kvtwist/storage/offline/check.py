@@ -32,6 +32,7 @@ from kvtwist.core.state.records import NEVER
 from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged
 from kvtwist.storage import layout, logs, states
+from kvtwist.storage.answers import read_answers
 from kvtwist.storage.directory import (
     NodeRecord,
     check_format,
@@ -400,8 +401,8 @@ class _Walk:
 
     def _answer(self, number: int, key: bytes, frame: bytes) -> None:
         data = self._data(number, key)
-        session, _, _ = states.read_answer(key, frame)
-        data.answers += 1
+        session, answers = read_answers(key, frame)
+        data.answers += len(answers)
         data.answered.add(session)
 
     def _record(self, number: int, key: bytes, frame: bytes) -> None:
