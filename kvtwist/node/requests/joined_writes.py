@@ -18,10 +18,9 @@ BYTES_MAX: Final = 48 << 10
 class JoinedWrites:
     """Writes of one partition, as one `kvtwist.node.partitions.callbacks.SubmittedRequest`."""
 
-    is_read = is_stale = is_recent = False
-
     def __init__(self, requests: Sequence[KeyRequest]) -> None:
         self._requests = requests
+        self.is_read = self.is_stale = self.is_recent = False
         self.key = requests[0].key
         self.deadline = requests[0].deadline
 
