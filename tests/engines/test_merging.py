@@ -52,7 +52,10 @@ class MergingTests(SynchronousTestCase):
                     version = answer.results[at].version
                     self.assertGreater(version, last.get(key, revision - 1), seed)
                     self.assertEqual(expected.results[at].version, provisional)
-                    last[key], changes[key] = version, record and record._replace(version=version)
+                    last[key], changes[key] = (
+                        version,
+                        record and StateRecord(record[0], version, record[2]),
+                    )
                     overwritten += version < revision
                     self.assertIn(version, (*spare, revision), seed)
                 self.assertEqual(_without(answer, noted, write), _without(expected, noted, write))

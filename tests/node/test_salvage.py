@@ -298,7 +298,7 @@ class DirectoryTests(SalvageCase, CommandLineTestCase):
         number = partition_of(b"code", self.partitions)
         self.assertEqual(said["partitions"][number]["node"], "node-1")
         state = self.read_back()[number]
-        self.assertApproximates(state.get(b"code")[2] - state.log_time_ms, 340_000, 5000)
+        self.assertApproximates(state.find(b"code")[2] - state.log_time_ms, 340_000, 5000)
 
     def test_json(self) -> None:
         """The JSON object has the same facts."""

@@ -144,6 +144,8 @@ class RaftPartitions:
             if self._store.condition is not _OPEN:
                 raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
             entry = request.entry(replica.stamp_ms(), replica.log.generation)
+            if isinstance(entry, BulkWrite) and self._store.read_load.is_saturated:
+                raise Overloaded("a saturated disk must read the records of single writes in turns")
             # The state machine would refuse the entry too, but only after it has cost a commit.
             if replica.lock_queue.held:
                 _check_turn(replica, entry)

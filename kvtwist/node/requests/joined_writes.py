@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvtwist.core.state.answers import Answer, AnsweredEach
-from kvtwist.core.state.commands import OPERATIONS_MAX, BulkWrite, SinglePut, Write
+from kvtwist.core.state.commands import BulkWrite, SinglePut, Write
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import KvtwistError
 from kvtwist.node.requests.key_results import KeyRequest
 
+KEYS_MAX: Final = 64
+"""The keys of one entry. A replica holds all their old records at once, which may be large."""
 BYTES_MAX: Final = 48 << 10
 """The keys and values of one entry. It then delays other writes no more than a small one does."""
 
@@ -54,7 +56,7 @@ def runs(requests: Sequence[KeyRequest]) -> Iterator[list[KeyRequest]]:
     run: list[KeyRequest] = []
     room_bytes = BYTES_MAX
     for request in requests:
-        if run and (request.size_bytes > room_bytes or len(run) == OPERATIONS_MAX):
+        if run and (request.size_bytes > room_bytes or len(run) == KEYS_MAX):
             yield run
             run, room_bytes = [], BYTES_MAX
         run.append(request)

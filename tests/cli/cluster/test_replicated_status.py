@@ -91,7 +91,7 @@ class StatusTests(ReplicatedTestCase):
                     f"         8    0     3  ok    {seconds} s  yes"
                     for at, many in enumerate(owns, start=1)
                 ),
-                f"cluster version 5, kvtwist {__version__} on node-1, node-2 and node-3",
+                f"cluster version 6, kvtwist {__version__} on node-1, node-2 and node-3",
             ],
         )
         usable = "All partitions can be read and written."

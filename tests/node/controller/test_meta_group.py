@@ -187,7 +187,7 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=6)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=7)))
         leader = self.leader(cluster)
         self.result(
             cluster,
@@ -196,7 +196,7 @@ class LaterReleaseTests(MetaCase):
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 6, and this release knows 5: use a later kvtwist", str(error))
+            self.assertIn("version 7, and this release knows 6: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):

@@ -2,11 +2,13 @@
 
 from kvtwist.core.cluster.cluster_version import FLOOR_VERSION
 from kvtwist.core.ring import partition_of
-from kvtwist.core.state.commands import OPERATIONS_MAX, BulkWrite, encode, operations_of
+from kvtwist.core.state.commands import BulkWrite, encode, operations_of
 from kvtwist.errors import ManyFailed, TooLarge
 from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.requests.joined_writes import KEYS_MAX
+from kvtwist.storage.read_load import ReadLoad
 from tests.durable import DurableCase, partitions_of
 
 ITEMS = {f"key:{number}": f"value {number}" for number in range(200)}
@@ -50,9 +52,16 @@ class JoinedTests(JoinedCase):
         items |= {f"{{a}}large{at}": "x" * 9000 * at for at in range(12)}
         self.result(self.client.put_many(items))
         joined = [each for each in self.entries if isinstance(each, BulkWrite)]
-        self.assertEqual(max(len(each.writes) for each in joined), OPERATIONS_MAX)
+        self.assertEqual(max(len(each.writes) for each in joined), KEYS_MAX)
         self.assertLess(max(len(encode(each)) for each in joined), LARGE_BYTES)
         self.assertEqual(self.stored(items), items)
+
+    def test_a_saturated_disk_gets_single_keys(self):
+        self.patch(ReadLoad, "is_saturated", True)
+        for node in self.cluster.nodes.values():
+            partitions_of(node)._store.read_load.record_seconds = 1e-6
+        self.result(self.client.put_many(ITEMS))
+        self.assertEqual(len(self.entries), len(ITEMS))
 
     def test_a_refused_key_fails_alone(self):
         long_key = "k" * 5000

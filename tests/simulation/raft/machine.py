@@ -88,7 +88,7 @@ class Machine:
         return None
 
     def read(self, key: bytes) -> ClientAnswer:
-        record = self.state.find(key)
+        record = self.state.get(key)
         if record is None:
             return ClientAnswer(version=ABSENT)
         value, version, _ = record
