@@ -1,9 +1,12 @@
 """Writes that have waited for most of their time must not make the next ones wait as long."""
 
 from kvtwist.errors import ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
+from kvtwist.kv.sending.bulk_request import BulkRequest
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS
+from kvtwist.kv.sending.scatter import Part
 from kvtwist.kv.sending.sessions import WriteAttempts
+from kvtwist.wire.commands import GetMany
 from kvtwist.wire.connection.timeouts import TICK_SECONDS
 from tests.cluster import MemoryCluster, ip_of
 from tests.recipes.case import RecipeCase, simulated
@@ -234,3 +237,13 @@ class MemoryTests(DistantCase):
     async def test_a_late_put_without_a_session_is_sent(self):
         await self.abandon()
         self.assertEqual(await self.put_within(0.65), (True, NoAnswer))
+
+
+class RefusedPartTests(RecipeCase):
+    def test_a_box_keeps_the_refusals_of_its_keys(self):
+        """Otherwise each refusal would double the next timeout, as if it had been too short."""
+        self.result(self.kv.get("k"))
+        runner = self.kv._kv.runner
+        request = BulkRequest(runner, None, GetMany, ["k"], ([b"k"],), {}, 5.0)
+        (part,) = request.fill([Part(runner.leaders.locate(b"k"), [0], 3, 1.0, 2)], False)
+        self.assertEqual((part.failures, part.refusals), (3, 2))
