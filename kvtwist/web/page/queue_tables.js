@@ -6,7 +6,7 @@ const JOB_STATES = ["waiting", "delayed", "running", "dead"];
 
 const total = (rows, field) => rows.reduce((sum, row) => sum + row[field], 0);
 const cell = (title, ...children) => element("td", { "data-title": title }, ...children);
-const code = text => element("code", { title: text }, shortened(text, LINE_LETTERS_MAX));
+const code = text => element("code", text);
 const nameOf = ({ name, prefix }) => [code(name.text), prefix.bytes > 0 && element("small", " prefix ", code(prefix.text))];
 const countOf = (queue, state) => withCommas(queue[state]) + (queue.capped.includes(state) ? "+" : "");
 const busySlots = workers => `${total(workers, "busy")} of ${total(workers, "slots")}`;
@@ -113,7 +113,7 @@ function lineOfWorker(queue, worker, choose) {
     cell("failed", element("span", { class: worker.failed > 0 && "error" }, withCommas(worker.failed))),
     cell("mean time", meanTime([worker])),
     cell("started", relative(worker.started_at, now)),
-    cell("reported", relative(worker.reported_at, now)));
+    cell("reported", relative(worker.reported_at, now), worker.is_overdue && element("b", { class: "error" }, " overdue")));
 }
 
 const SCHEDULE_TITLES = ["Queue", "Name", "Schedule", "Last job", "Next", "Skipped"];

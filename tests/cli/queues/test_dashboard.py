@@ -89,11 +89,32 @@ class ServerTests(QueueCommandCase):
 def warnings(oldest=0, running=0, dead=0, retrying=0, starts=(), next_at=1000, capped=(), failed=0):
     """Return the warnings at the time 1000. *starts* has each worker's oldest job's start."""
     stats = QueueStats(b"q", int(oldest > 0), 0, running, dead, oldest, b"")
-    idle = WorkerInfo(**dict.fromkeys(WorkerInfo._fields))
+    idle = WorkerInfo(**dict.fromkeys(WorkerInfo._fields))._replace(busy=1, reported_at=1000)
     workers = [idle._replace(oldest_started_at=each, finished=1, failed=failed) for each in starts]
     schedules = [ScheduleInfo("s", "", None, next_at)]
     figures = CappedStats(stats, frozenset(capped), retrying)
     return queue_row(figures, workers, schedules, 1000)["warnings"]
+
+
+class KilledWorkerTests(SynchronousTestCase):
+    def row(self, running, *reported_at):
+        """Return the row at the time 1000, for workers that have each reported one job."""
+        busy = WorkerInfo("w", "h", 1, (), 1, 1, "job", 900, 0, 0, 0, 0, 0)
+        workers = [busy._replace(reported_at=each) for each in reported_at]
+        figures = CappedStats(QueueStats(b"q", 1, 0, running, 0, 5, b""), frozenset(), 0)
+        return queue_row(figures, workers, [], 1000)
+
+    def test_its_slot_is_free_when_its_lease_has_ended(self):
+        for running, busy in ((2, [1, 1]), (1, [0, 1]), (0, [0, 0])):
+            workers = self.row(running, 985, 999)["workers"]
+            self.assertEqual([each["busy"] for each in workers], busy)
+            self.assertEqual([int(bool(each["oldest_job"])) for each in workers], busy)
+
+    def test_it_serves_no_queue_when_its_report_is_overdue(self):
+        self.assertEqual(self.row(0, 975)["warnings"], [])
+        self.assertEqual(self.row(0, 965)["warnings"], ["unserved"])
+        (worker,) = self.row(1, 965)["workers"]
+        self.assertEqual((worker["busy"], worker["is_overdue"]), (0, True))
 
 
 class WarningTests(SynchronousTestCase):

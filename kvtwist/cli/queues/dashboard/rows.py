@@ -16,6 +16,8 @@ UNCLAIMED_SECONDS: Final = 2.0
 WAITING_SECONDS: Final = 10.0
 RUNNING_SECONDS: Final = 60.0
 OVERDUE_SECONDS: Final = 60.0
+REPORT_SECONDS_MAX: Final = 30.0
+"""A worker reports about every 20 s. One that does not is probably dead, but stays listed."""
 TRACEBACK_BYTES_MAX: Final = 32 << 10
 
 Row: TypeAlias = dict[str, Any]
@@ -52,9 +54,10 @@ def queue_row(
 ) -> Row:
     """:param now: the cluster's Unix time. The browser's clock may be wrong."""
     queue = figures.stats
+    workers = _with_true_slots(workers, figures, now)
     starts = [each.oldest_started_at for each in workers if each.oldest_started_at]
     longest_seconds = now - min(starts) if starts and queue.running else 0.0
-    has_workers = bool(workers or queue.running)
+    has_workers = queue.running > 0 or not all(_is_overdue(each, now) for each in workers)
     is_behind = has_workers and queue.oldest_seconds >= WAITING_SECONDS
     # Retries go to the end of the queue, which a capped count does not reach.
     mostly_fails = figures.capped and sum(each.failed - each.finished for each in workers) > 0
@@ -69,13 +72,36 @@ def queue_row(
         "now": now,
         "longest_seconds": longest_seconds,
         "warnings": [name for name, applies in warnings.items() if applies],
-        "workers": [*map(_worker_row, workers)],
+        "workers": [_worker_row(each, now) for each in workers],
         "schedules": schedule_rows,
     }
 
 
-def _worker_row(worker: WorkerInfo) -> Row:
-    return {name: value for name, value in worker._asdict().items() if name != "queues"}
+def _is_overdue(worker: WorkerInfo, now: float) -> bool:
+    return now - worker.reported_at > REPORT_SECONDS_MAX
+
+
+def _with_true_slots(
+    workers: Sequence[WorkerInfo], figures: CappedStats, now: float
+) -> list[WorkerInfo]:
+    """A killed worker's report outlasts its leases. So no more slots count as busy than jobs are
+    running, and the latest reports count first."""
+    left = (
+        sum(each.busy for each in workers) if "running" in figures.capped else figures.stats.running
+    )
+    found = [*workers]
+    for at, worker in sorted(enumerate(workers), key=lambda each: -each[1].reported_at):
+        busy = 0 if _is_overdue(worker, now) else min(worker.busy, left)
+        left -= busy
+        found[at] = worker._replace(busy=busy)
+        if not busy:
+            found[at] = found[at]._replace(oldest_job=None, oldest_started_at=None)
+    return found
+
+
+def _worker_row(worker: WorkerInfo, now: float) -> Row:
+    row = {name: value for name, value in worker._asdict().items() if name != "queues"}
+    return row | {"is_overdue": _is_overdue(worker, now)}
 
 
 def _schedule_row(schedule: ScheduleInfo, now: float) -> Row:
