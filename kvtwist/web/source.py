@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target
 from kvtwist.core.events import Event
 from kvtwist.core.status.rates import RequestRates
@@ -19,7 +20,8 @@ from kvtwist.wire.survey import Ask, Survey
 class ClusterSource:
     """A cluster whose nodes answer over the network.
 
-    :param addresses: some nodes of the cluster. Each look begins with them.
+    :param addresses: some nodes of the cluster. Each look begins with them. If none has a map, it
+        goes on with the last map that was seen.
     :param known_states: what is known about nodes that do not answer, by name: for example
         "frozen". Otherwise they are "silent".
     """
@@ -36,6 +38,7 @@ class ClusterSource:
         self._addresses = addresses
         self._known_states = known_states
         self._rates = RequestRates()
+        self._map: PartitionMap | None = None
         self._reader: EventReader | None = None
         self._followed: set[Target] = set()
 
@@ -46,8 +49,12 @@ class ClusterSource:
     async def _look(self) -> ClusterView:
         survey = Survey(self._ask, with_syncs=True)
         await survey.ask_everything(self._addresses())
-        if survey.partition_map is not None:
-            self._follow_all(survey.partition_map.members)
+        if survey.partition_map is None and self._map is not None:
+            known = (each.address for each in self._map.members)
+            await survey.ask_everything([each for each in known if each not in survey.answers])
+        self._map = survey.partition_map = survey.partition_map or self._map
+        if self._map is not None:
+            self._follow_all(self._map.members)
         rates = self._rates.update(self._reactor.seconds(), survey.by_name())
         return view_of(survey, self._known_states(), rates=rates)
 

@@ -1,8 +1,11 @@
-"""Feeds the page: asks the nodes of a cluster for as long as a page is open.
+"""Feeds the page with the state and the events of a cluster.
 
-Twice a second it looks at the whole cluster. Between two looks it gets the events of all nodes as
-they come. So the page shows an election that took a tenth of a second, and can show it again more
-slowly.
+While a page is open, it looks at the whole cluster twice a second. Between two looks it gets the
+events of all nodes as they come. So the page shows an election that took a tenth of a second, and
+can show it again more slowly.
+
+It follows the events from the first page on, also while none is open, because a node forgets its
+events when it ends. That costs one waiting request for each node.
 
 A node gives a `Watcher` its links to the others, and ``kvcli local`` gives it a client.
 """
@@ -34,7 +37,7 @@ _log = Logger(namespace="kvtwist.web")
 
 
 class Watcher:
-    """Watches a cluster while a page is open.
+    """Watches a cluster for its pages.
 
     :param wall_seconds: the wall clock.
     :param facts: what does not change: ``title``, and ``from`` or ``can``.
@@ -53,39 +56,41 @@ class Watcher:
         self._reactor = reactor
         self._source = source
         self._wall_seconds = wall_seconds
-        self._facts = facts
+        self._facts = {**facts, "began": round(wall_seconds(), 3)}
         self.viewers = Viewers(reactor, self._everything, self._on_watched)
         self._looking: LoopingCall | None = None
         self._stop_following: Callable[[], None] | None = None
         self._sending: Any = None
-        self._feed = self._new_feed()
+        self._feed = Feed(reactor.seconds(), LATE_SECONDS)
         self._view = ClusterView()
-
-    def _new_feed(self) -> Feed:
-        return Feed(self._reactor.seconds(), LATE_SECONDS)
 
     def stop(self) -> None:
         """Stop watching, and end all streams."""
         self.viewers.close()
-        self._pause()
+        self._stop_looking()
+        if self._sending is not None:
+            self._sending.cancel()
+            self._sending = None
+        stop, self._stop_following = self._stop_following, None
+        if stop is not None:
+            stop()
 
-    def tell(self, text: str) -> None:
-        """Add what a person has done to the story."""
-        self._feed.tell(self._reactor.seconds(), text)
+    def act(self, change: Callable[[], str]) -> None:
+        """Make a *change* that a person wants, and add its sentence to the story."""
+        at_seconds = self._reactor.seconds()  # the nodes can react before `change` returns
+        self._feed.act(at_seconds, change())
         self._send()
-
-    def look_soon(self) -> None:
-        """Something has changed just now."""
         if self._looking is not None:
             self._start_looking()
 
     def _on_watched(self, is_watched: bool) -> None:
         if is_watched:
-            self._feed, self._view = self._new_feed(), ClusterView()
+            self._view = ClusterView()
+            self._feed.forget_views(self._reactor.seconds())
             self._start_looking()
-            self._stop_following = self._source.follow(self._on_event)
+            self._stop_following = self._stop_following or self._source.follow(self._on_event)
         else:
-            self._pause()
+            self._stop_looking()
 
     def _start_looking(self) -> None:
         self._stop_looking()
@@ -97,15 +102,6 @@ class Watcher:
         looking, self._looking = self._looking, None
         if looking is not None and looking.running:
             looking.stop()
-
-    def _pause(self) -> None:
-        self._stop_looking()
-        if self._sending is not None:
-            self._sending.cancel()
-            self._sending = None
-        stop, self._stop_following = self._stop_following, None
-        if stop is not None:
-            stop()
 
     def _failed(self, failure: Failure) -> None:
         _log.failure("the dashboard gets no more updates: open it again", failure)

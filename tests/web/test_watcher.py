@@ -1,4 +1,4 @@
-"""The page gets views and events of a cluster, but only while it is open."""
+"""The page gets views and events of a cluster."""
 
 from __future__ import annotations
 
@@ -80,15 +80,18 @@ class WatcherTests(SynchronousTestCase):
         self.assertIn("members", later[0])
 
     def test_nobody_looks(self) -> None:
-        """Without a page no node is asked."""
+        """Without a page no node is asked for its status. Events are followed from the first on."""
         self.clock.advance(10)
-        self.assertEqual(self.source.looks, 0)
+        self.assertEqual((self.source.looks, self.source.on_event), (0, None))
         page = self.open()
         self.clock.pump([LOOK_SECONDS] * 4)
         self.assertEqual(self.source.looks, 5)
         page.close()
         self.clock.pump([LOOK_SECONDS] * 4)
-        self.assertEqual((self.source.looks, self.source.on_event), (5, None))
+        self.assertEqual(self.source.looks, 5)
+        self.assertIsNotNone(self.source.on_event)
+        self.watcher.stop()
+        self.assertIsNone(self.source.on_event)
 
     def test_changes(self) -> None:
         """A node that goes down is a message, with nothing else in it."""
@@ -168,8 +171,7 @@ class WatcherTests(SynchronousTestCase):
         self.messages(page)
         self.clock.advance(0.1)
         self.source.view = view(verdict(term=1), nodes={"node-2": NodeView("down")})
-        self.watcher.tell("You killed node-2.")
-        self.watcher.look_soon()
+        self.watcher.act(lambda: "You killed node-2.")
         self.clock.advance(0)
         messages = self.messages(page)
         self.assertEqual(messages[0]["story"][0]["text"], "You killed node-2.")
@@ -179,7 +181,7 @@ class WatcherTests(SynchronousTestCase):
         """A page that is opened later gets the latest items only."""
         first = self.open()
         for at in range(ITEMS_MAX + 5):
-            self.watcher.tell(f"number {at}")
+            self.watcher.act(f"number {at}".strip)
         story = self.messages(self.open())[1]["story"]
         self.assertEqual(len(story), ITEMS_MAX)
         self.assertEqual(story[-1]["text"], f"number {ITEMS_MAX + 4}")

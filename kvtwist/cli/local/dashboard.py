@@ -85,8 +85,7 @@ class LocalPage:
         await self._client.close()
 
     def _act(self, what: str, name: str) -> None:
-        self._watcher.tell(self._act_on_node(what, name))
-        self._watcher.look_soon()
+        self._watcher.act(lambda: self._act_on_node(what, name))
 
 
 def act_resource(secret: str, act: Callable[[str, str], None]) -> Resource:

@@ -159,7 +159,7 @@ class LocalCluster:
         self._members[name] = address
         self._joining.add(name)
         self._start(name)
-        return f"You added {name}. It gets its share of the data in a moment."
+        return f"You added {name}."
 
     async def is_ready(self) -> bool:
         """Wait until every node answers and every partition is available. If this fails, print the

@@ -34,9 +34,18 @@ class Feed:
         self._act_count = 0
         self._messages: list[Message] = []
 
+    def forget_views(self, now_seconds: float) -> None:
+        """Nobody has looked for a while. The story stays, and the next view is sent whole."""
+        self._began_seconds = now_seconds
+        self._changes = Changes()
+        self._messages = []
+
     def see(self, now_seconds: float, view: ClusterView) -> None:
         """Add what has changed since the last view."""
-        self._add(self._changes.message(now_seconds - self._late_seconds, view))
+        at_seconds = now_seconds - self._late_seconds
+        if view.members:
+            self._story.see_layout(at_seconds, view.is_shared)
+        self._add(self._changes.message(at_seconds, view))
 
     def happened(self, event: Event) -> None:
         """Add the next event."""
@@ -48,6 +57,11 @@ class Feed:
         """Add to the story what a person has done, and perhaps why."""
         self._act_count += 1  # these ids are negative, and those of the story are not
         self._acts.append(StoryItem(-self._act_count, now_seconds, "act", "act", text, why=why))
+
+    def act(self, at_seconds: float, text: str) -> None:
+        """Like `tell`, for a change of the cluster. The story has its effects after it."""
+        self._story.interrupt(at_seconds)
+        self.tell(at_seconds, text)
 
     def take(self, now_seconds: float) -> list[Message]:
         """All new messages, in the order of their times."""

@@ -11,23 +11,27 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from kvtwist.core.cluster.groups import ONE
 from kvtwist.core.cluster.topology import ACTIVE
 from kvtwist.core.events import Event
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.status.health import ReplicaHealth, Verdict
-from kvtwist.core.status.links import unconnected
+from kvtwist.core.status.eviction import eviction_of
+from kvtwist.core.status.health import NEW, Cause, ReplicaHealth, Verdict
+from kvtwist.core.status.layouts import with_layout
+from kvtwist.core.status.links import broken_links, unconnected
 from kvtwist.core.status.rates import Rates
 from kvtwist.core.status.status import ClusterStatus
-from kvtwist.core.status.summary import UP, election, not_founded
+from kvtwist.core.status.summary import UP, Summary, election, not_founded, summarize
 from kvtwist.core.story import StoryItem
 
 Message: TypeAlias = dict[str, Any]
 """A JSON object. ``t`` is its time in seconds."""
 
 STARTING_SECONDS = 10.0
-"""A node that is still declared dead so long after its start has another trouble."""
+"""So long after its start, a node that is declared dead or lacks a link has another trouble."""
 INDEX_SECONDS: Final = 0.95
 """Under load the indexes of all partitions change all the time. A partition in which nothing else
 has changed is sent once in so many seconds. So are the details of the nodes."""
@@ -63,6 +67,7 @@ class ClusterView:
     :ivar unreached: the members that the program under test does not reach; ``None`` if there is no
         such program.
     :ivar details: address, keys, disk, version and uptime, by member.
+    :ivar eviction: the evictable keys, if there are any; see `docs/internals/events.md`.
     """
 
     members: tuple[str, ...] = ()
@@ -75,6 +80,7 @@ class ClusterView:
     unreached: Collection[str] | None = None
     details: Mapping[str, Message] = field(default_factory=dict)
     is_shared: bool = False
+    eviction: Message | None = None
 
 
 def view_of(
@@ -100,22 +106,25 @@ def view_of(
             rates=_rates_row(rates) if rates else None,
         )
     settings = partition_map.settings
-    cuts = _cuts(status) if known_cuts is None else known_cuts
+    memberships = {
+        member.name: member.state for member in partition_map.members if member.state != ACTIVE
+    }
+    lost = [name for name, state in known_states.items() if state in ("down", "frozen")]
+    verdicts = status.verdicts(range(settings.partitions), lost)
+    connecting = _connecting(status, verdicts) if known_cuts is None else set()
+    cuts = _cuts(status, connecting) if known_cuts is None else known_cuts
+    verdicts = [
+        _without_deaf_leader(_with_moves(each, status.described, bool(memberships)), cuts)
+        for each in verdicts
+    ]
     states = {
         name: known_states.get(name, state) if state == "silent" else state
         for name, state in status.states().items()
     }
+    states |= {name: "starting" for name in connecting if states.get(name) == UP}
     alone = [name for name in states if states[name] == UP and _is_cut_off(name, states, cuts)]
     states |= dict.fromkeys(alone, "cut off")
-    lost = [name for name, state in known_states.items() if state in ("down", "frozen")]
-    verdicts = [
-        _without_deaf_leader(each, cuts)
-        for each in status.verdicts(range(settings.partitions), lost)
-    ]
     held = Counter(member.name for row in partition_map.replicas for member in row)
-    memberships = {
-        member.name: member.state for member in partition_map.members if member.state != ACTIVE
-    }
     liveness, answers = status.liveness(), status.by_name()
     accusations = {
         name: each.state for name, each in liveness.items() if each.state in ("suspect", "dead")
@@ -137,11 +146,64 @@ def view_of(
         },
         verdicts=verdicts,
         cuts=cuts,
-        summary=status.summary(verdicts, states, rates.slowest_seconds if rates else 0.0),
+        summary=_summary(status, verdicts, states, rates.slowest_seconds if rates else 0.0),
         rates=_rates_row(rates) if rates else None,
         details=_details(status),
         is_shared=partition_map.is_shared,
+        eviction=_eviction(status, verdicts),
     )
+
+
+def _summary(
+    status: ClusterStatus,
+    verdicts: Sequence[Verdict],
+    states: Mapping[str, str],
+    slowest_seconds: float,
+) -> Summary:
+    """It tells the layout, and that one node leads, only while something works."""
+    partition_map, answers = status.partition_map, status.by_name()
+    assert partition_map is not None
+    if not answers:
+        settings = partition_map.settings
+        return summarize(verdicts, states, settings.replicas, settings.durable)
+    summary = status.summary(verdicts, states, slowest_seconds)
+    if not verdicts or any(each.is_available for each in verdicts):
+        return summary
+    layout = with_layout(Summary("", "", ""), partition_map, answers).more
+    return summary._replace(more=summary.more.replace(layout, "").strip())
+
+
+def _eviction(status: ClusterStatus, verdicts: Sequence[Verdict]) -> Message | None:
+    """Only leaders count the size, so it is unknown while one is missing."""
+    assert status.partition_map is not None
+    eviction = eviction_of(status.partition_map, status.by_name())
+    if not eviction.is_in_use:
+        return None
+    is_counted = eviction.bytes_max is not None and all(each.leader for each in verdicts)
+    return {
+        "bytes": _roughly(eviction.size_bytes) if is_counted else None,
+        "bytes_max": eviction.bytes_max,
+        "evicted": eviction.evicted_keys,
+        "notes": eviction.notes,
+    }
+
+
+def _with_moves(
+    verdict: Verdict, described: Collection[str], are_members_changing: bool
+) -> Verdict:
+    """The nodes answer at different moments. So during a move, a leader can list a replica that its
+    node does not have yet, or has no more."""
+    moving = {
+        each.member
+        for each in verdict.replicas
+        if each.status is None and each.member in described
+        if are_members_changing or each.member not in verdict.members
+    }
+    problems = [
+        replace(each, why=NEW) if each.member in moving else each
+        for each in verdict.replica_problems
+    ]
+    return replace(verdict, replica_problems=tuple(problems)) if problems else verdict
 
 
 def _details(status: ClusterStatus) -> dict[str, Message]:
@@ -193,12 +255,25 @@ def _rates_row(rates: Rates) -> dict[str, float | None]:
     }
 
 
-def _cuts(status: ClusterStatus) -> set[tuple[str, str]]:
-    """The pairs of members that answer, and do not reach each other."""
+def _connecting(status: ClusterStatus, verdicts: Sequence[Verdict]) -> set[str]:
+    """The members that have just started, and still lack a link with an older one or a leader."""
+    partition_map, answers = status.partition_map, status.by_name()
+    assert partition_map is not None
+    uptimes = {name: each["uptime_ms"] / 1000 for name, each in answers.items()}
+    links = broken_links(partition_map.members, answers, partition_map.settings.durable)
+    younger = {min(link, key=uptimes.__getitem__) for link in links if {*link} <= uptimes.keys()}
+    problems = (each for verdict in verdicts for each in verdict.replica_problems)
+    unheard = {each.member for each in problems if each.cause is Cause.UNHEARD}
+    return {name for name in younger | unheard if uptimes.get(name, inf) < STARTING_SECONDS}
+
+
+def _cuts(status: ClusterStatus, connecting: Collection[str]) -> set[tuple[str, str]]:
+    """The pairs of members that answer, and do not reach each other, except those *connecting*."""
     assert status.partition_map is not None
     answers = status.by_name()
+    settled = answers.keys() - connecting
     links = unconnected(status.partition_map.members, answers)
-    return {(min(link), max(link)) for link in links if link[1] in answers}
+    return {(min(link), max(link)) for link in links if settled.issuperset(link)}
 
 
 def _is_cut_off(name: str, states: Mapping[str, str], cuts: Collection[tuple[str, str]]) -> bool:
@@ -220,11 +295,17 @@ class Changes:
         self._partitions: dict[str, list[Any]] = {}
         self._sent_at: dict[str, float] = {}
         self._details_at = float("-inf")
+        self._is_shared = False  # an event can tell it before a view does
         self._silent: dict[str, set[str]] = {}  # by member: the nodes that get no messages from it
 
     def message(self, at_seconds: float, view: ClusterView) -> Message | None:
         """The differences from the last view; ``None`` if there are none."""
+        if view.eviction is None and (cache := self._parts.get("eviction")):
+            view = replace(view, eviction=cache | {"bytes": None})  # a new leader has yet to count
         changed = _differences(self._parts, _parts(view))
+        self._is_shared = view.is_shared
+        if "shared" in changed:  # the terms of another layout do not compare
+            self._partitions.clear()
         if partitions := self._changed_partitions(at_seconds, view.verdicts):
             changed["partitions"] = partitions
         if view.details and at_seconds - self._details_at >= INDEX_SECONDS:
@@ -249,6 +330,8 @@ class Changes:
         match event.kind:
             case "role" if fields["role"] == "leader":
                 return self._new_leader(event)
+            case "layout":
+                self._is_shared = fields["groups"] == ONE
             case "silent":
                 observers = self._silent.setdefault(fields["member"], set())
                 observers.add(event.node)
@@ -259,15 +342,18 @@ class Changes:
         return None
 
     def _new_leader(self, event: Event) -> Message | None:
+        """A shared log has one election, although each partition gets its event."""
         name, term = f"{event.fields['partition']}", event.fields["term"]
         before = self._partitions.get(name)
-        if before is None or before[1] > term:
+        if before is None or before[1] > term or (self._is_shared and name != "0"):
             return None
-        self._partitions[name] = [event.node, term, before[2], "", before[4]]
+        won = self._partitions if self._is_shared else {name: before}
+        changed = {each: [event.node, term, row[2], "", row[4]] for each, row in won.items()}
+        self._partitions |= changed
         vote = [event.fields["partition"], term, event.node, [*event.fields["votes"]]]
         return {
             "t": _rounded(event.at_seconds),
-            "partitions": {name: self._partitions[name]},
+            "partitions": changed,
             "votes": [vote],
             **self._changed_nodes(),
             **self._election(),
@@ -314,6 +400,8 @@ class Changes:
         for verdict in verdicts:
             name, row = f"{verdict.partition}", partition_row(verdict)
             before = self._partitions.get(name)
+            if before is not None and not any(each.status for each in verdict.replicas):
+                row[1:3] = before[1:3]  # no replica tells the term and the commit index
             if row == before or (before is not None and row[1] < before[1]):
                 continue  # the view may be older than an event
             is_due = now - self._sent_at.get(name, float("-inf")) >= INDEX_SECONDS
@@ -370,7 +458,8 @@ def _parts(view: ClusterView) -> Message:
             "members": [*view.members],
             "copies": view.copies,
             "count": len(view.verdicts),
-            "shared": view.is_shared or None,  # not sent until it has been true
+            "shared": view.is_shared,
+            "eviction": view.eviction,
         }
     if view.summary is not None:
         parts["summary"] = [*view.summary]
@@ -383,7 +472,7 @@ def _parts(view: ClusterView) -> Message:
 
 def _differences(before: Message, now: Message) -> Message:
     """Return what is new in *now*, and remember it in *before*."""
-    changed = {name: value for name, value in now.items() if before.get(name) != value}
+    changed = {name: value for name, value in now.items() if (name, value) not in before.items()}
     before.update(changed)
     return changed
 

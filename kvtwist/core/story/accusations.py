@@ -6,6 +6,7 @@ Each node reports what it has heard by gossip, some of them late. The story says
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import Final
 
 from kvtwist.core.events import Event
@@ -68,7 +69,7 @@ class Accusations:
         self._trusted_until: dict[str, float] = {}
         self._contradictions: dict[str, Contradiction] = {}
 
-    def accused(self, event: Event) -> None:
+    def accused(self, event: Event, accusers: Iterable[str]) -> None:
         """A member is suspect or dead."""
         member, at_seconds = event.fields["member"], event.at_seconds
         if at_seconds < self._trusted_until.get(member, -math.inf):
@@ -80,7 +81,7 @@ class Accusations:
             is_news = known is None or event.kind == "dead"
         if is_news:
             accusation = self._episodes.grow(Accusation(at_seconds, event.kind))
-            accusation.accusers.setdefault(member, set()).update(event.fields["accusers"])
+            accusation.accusers.setdefault(member, set()).update(accusers)
             self._accused[member] = accusation
 
     def contradicted(self, event: Event) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final, NamedTuple, TypeVar
 
 EPISODES_MAX: Final = 100
@@ -97,13 +98,27 @@ class Episodes:
         self._told: dict[int, StoryItem] = {}
         self._told_seconds: dict[int, float] = {}
         self._last_id = 0
+        self._acts_seconds: deque[float] = deque(maxlen=EPISODES_MAX)
+
+    def interrupt(self, at_seconds: float) -> None:
+        """A person acts. What follows must not join an episode that has begun before."""
+        self._acts_seconds.append(at_seconds)
+
+    def continues(self, episode: Episode, at_seconds: float) -> bool:
+        """Whether an event at this time belongs to *episode*."""
+        is_interrupted = any(episode.at_seconds < each <= at_seconds for each in self._acts_seconds)
+        return episode.is_near(at_seconds) and not is_interrupted
+
+    def revise(self) -> None:
+        """News about the past may change the words of any episode."""
+        self._changed.update(self._episodes)
 
     def grow(self, episode: AnyEpisode) -> AnyEpisode:
         """The episode to which an event belongs: an earlier one of the same class and subject, or
         else this new *episode*."""
         key = type(episode), episode.subject
         found = self._latest.get(key)
-        if isinstance(found, type(episode)) and found.is_near(episode.at_seconds):
+        if isinstance(found, type(episode)) and self.continues(found, episode.at_seconds):
             found.note(episode.at_seconds)
             episode = found
         else:

@@ -12,6 +12,7 @@ from kvtwist.core.cluster.topology import PARTITIONS_MAX
 from kvtwist.core.events import Event
 from kvtwist.core.raft import Cause
 from kvtwist.core.story.episodes import PAUSE_SECONDS, Episode, Episodes
+from kvtwist.core.story.layouts import Layouts
 from kvtwist.core.words import joined, names, numbers_only, partitions
 
 DETAILS_MAX: Final = 100
@@ -57,6 +58,13 @@ class HandOver(NamedTuple):
     at_seconds: float
 
 
+class Sentence(NamedTuple):
+    """What happened to a partition in one term."""
+
+    text: str
+    at_seconds: float
+
+
 class ElectionEpisode(Episode):
     """Partitions have elected leaders.
 
@@ -69,12 +77,13 @@ class ElectionEpisode(Episode):
     kind = "election"
     level = "good"
 
-    def __init__(self, at_seconds: float) -> None:
+    def __init__(self, at_seconds: float, layouts: Layouts) -> None:
         super().__init__(at_seconds)
+        self._layouts = layouts
         self.leaders: dict[int, str] = {}
         self.first: set[int] = set()
         self.failed: dict[int, int] = {}
-        self.sentences: dict[tuple[int, int], str] = {}
+        self.sentences: dict[tuple[int, int], Sentence] = {}
 
     def text(self) -> str:
         led = _by_node(self.leaders)
@@ -86,7 +95,8 @@ class ElectionEpisode(Episode):
         again = [partition for partition, count in self.failed.items() if count]
         if again:
             votes = "a second vote" if max(self.failed.values()) == 1 else "several votes"
-            listed = partitions(again)
+            is_shared = self._layouts.is_shared_at(self.last_seconds)
+            listed = "the election" if is_shared else partitions(again)
             text += f" {listed[0].upper()}{listed[1:]} needed {votes}."
         return text
 
@@ -94,7 +104,7 @@ class ElectionEpisode(Episode):
         return self.last_seconds - self.at_seconds
 
     def details(self) -> tuple[str, ...]:
-        return _details(self.sentences)
+        return _details(self.sentences, self._layouts)
 
 
 class Transfer(Episode):
@@ -105,8 +115,9 @@ class Transfer(Episode):
 
     kind = "hand-over"
 
-    def __init__(self, at_seconds: float) -> None:
+    def __init__(self, at_seconds: float, layouts: Layouts) -> None:
         super().__init__(at_seconds)
+        self._layouts = layouts
         self.moved: dict[int, HandOver] = {}
         self.terms: dict[int, int] = {}
 
@@ -137,13 +148,14 @@ class Transfer(Episode):
         return self.last_seconds - self.at_seconds
 
     def details(self) -> tuple[str, ...]:
-        return _details(
-            {
-                (partition, self.terms.get(partition, 0)): f"{each.node} handed over to {each.to}."
-                for partition, each in self.moved.items()
-                if each.node
-            }
-        )
+        sentences = {
+            (partition, self.terms.get(partition, 0)): Sentence(
+                f"{each.node} handed over to {each.to}.", each.at_seconds
+            )
+            for partition, each in self.moved.items()
+            if each.node
+        }
+        return _details(sentences, self._layouts)
 
 
 class StepDown(Episode):
@@ -167,8 +179,9 @@ class StepDown(Episode):
 class Leaders:
     """Who leads each partition, and what the story says about it."""
 
-    def __init__(self, episodes: Episodes) -> None:
+    def __init__(self, episodes: Episodes, layouts: Layouts) -> None:
         self._episodes = episodes
+        self._layouts = layouts
         self._leaderships: dict[int, Leadership] = {}
         self._earlier: dict[int, tuple[str, float]] = {}
         self._candidates: dict[int, dict[int, dict[str, float]]] = {}
@@ -225,7 +238,7 @@ class Leaders:
         self._hand_overs[partition] = hand_over
         now = self._leaderships.get(partition)
         if now and now.node == to and abs(now.at_seconds - event.at_seconds) < PAUSE_SECONDS:
-            transfer = self._episodes.grow(Transfer(now.at_seconds))
+            transfer = self._episodes.grow(Transfer(now.at_seconds, self._layouts))
             if partition in transfer.moved:  # the event of the new leader came first
                 transfer.moved[partition] = hand_over
 
@@ -266,18 +279,19 @@ class Leaders:
             silent_seconds = self._silent[before.node]
             if max(before.at_seconds, began_seconds - PAUSE_SECONDS) < silent_seconds:
                 began_seconds = min(began_seconds, silent_seconds)
-        election = self._episodes.grow(ElectionEpisode(at_seconds))
+        election = self._episodes.grow(ElectionEpisode(at_seconds, self._layouts))
         election.note(began_seconds)
         if before is None and len(failed) == term - 1:
             election.first.add(partition)
         election.leaders[partition] = node
         election.failed[partition] = election.failed.get(partition, 0) + len(failed)
         for of_term, nodes in failed.items():
-            election.sentences[partition, of_term] = _failed(nodes)
-        election.sentences[partition, term] = _won(node, event.fields["votes"])
+            election.sentences[partition, of_term] = Sentence(_failed(nodes), at_seconds)
+        won = _won(node, event.fields["votes"])
+        election.sentences[partition, term] = Sentence(won, at_seconds)
 
     def _moves(self, partition: int, term: int, hand_over: HandOver, at_seconds: float) -> None:
-        transfer = self._episodes.grow(Transfer(at_seconds))
+        transfer = self._episodes.grow(Transfer(at_seconds, self._layouts))
         transfer.terms[partition] = term
         known = transfer.moved.get(partition)
         if known is None or known.to != hand_over.to or not known.cause:
@@ -330,11 +344,16 @@ def _won(node: str, votes: list[str]) -> str:
     )
 
 
-def _details(sentences: Mapping[tuple[int, int], str]) -> tuple[str, ...]:
-    """One sentence for each partition and term."""
-    lines = [
-        f"Partition {partition}, term {term}: {sentences[partition, term]}"
-        for partition, term in sorted(sentences)[:DETAILS_MAX]
-    ]
-    more = len(sentences) - len(lines)
-    return (*lines, f"And {more} more.") if more else tuple(lines)
+def _details(sentences: Mapping[tuple[int, int], Sentence], layouts: Layouts) -> tuple[str, ...]:
+    """One sentence for each log and term."""
+    texts: dict[int, set[str]] = {}
+    for (_, term), each in sentences.items():
+        texts.setdefault(term, set()).add(each.text)
+    lines: dict[str, None] = {}
+    for (partition, term), (text, at_seconds) in sorted(sentences.items()):
+        # The time of a switch is not exact, but a shared log has only one result in a term.
+        is_shared = len(texts[term]) == 1 and layouts.is_shared_at(at_seconds)
+        log = "The shared log" if is_shared else f"Partition {partition}"
+        lines[f"{log}, term {term}: {text}"] = None
+    more = len(lines) - DETAILS_MAX
+    return (*[*lines][:DETAILS_MAX], f"And {more} more.") if more > 0 else tuple(lines)

@@ -287,6 +287,11 @@ class Silences:
         """Whether *node* was asked to stop, and has not started again."""
         return node in self._stopping
 
+    def misses(self, node: str, member: str) -> bool:
+        """Whether *node* has said that it does not hear *member*, and nothing else since."""
+        statement = Statement(node, member)
+        return statement in self._open and statement not in self._doubted
+
     def knows(self, node: str) -> bool:
         """Remember that there is a node of this name, unless there are too many."""
         if len(self._nodes) < NODES_MAX:
@@ -395,7 +400,7 @@ class Silences:
             if each.away & {*statement} and at_seconds > each.at_seconds - PAUSE_SECONDS:
                 return each
         for each in reversed(self._breaks):
-            if each.is_near(at_seconds):
+            if self._episodes.continues(each, at_seconds):
                 each.note(at_seconds)
                 return each
         away = self._away()

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from kvtwist.core.cluster.groups import ONE
 from kvtwist.core.events import Event
 from kvtwist.core.story.accusations import Accusations
 from kvtwist.core.story.callers import BackupEpisode, PrefixDeleteEpisode, SecurityEpisode
 from kvtwist.core.story.episodes import Episodes, StoryItem
+from kvtwist.core.story.layouts import Layouts
 from kvtwist.core.story.leaders import Leaders
 from kvtwist.core.story.moves import Memberships
 from kvtwist.core.story.silences import Silences
@@ -44,7 +46,8 @@ class Story:
 
     def __init__(self, members: Iterable[str] = (), with_keys: bool = False) -> None:
         self._episodes = Episodes()
-        self._leaders = Leaders(self._episodes)
+        self._layouts = Layouts()
+        self._leaders = Leaders(self._episodes, self._layouts)
         self._silences = Silences(self._episodes, self._leaders.led_by, members)
         self._accusations = Accusations(self._episodes)
         self._memberships = Memberships(self._episodes)
@@ -88,6 +91,15 @@ class Story:
         if tell is not None and self._silences.knows(event.node):
             tell(event)
 
+    def see_layout(self, at_seconds: float, is_shared: bool) -> None:
+        """Add the layout of the cluster's map. The nodes may not remember the switch to it."""
+        if self._layouts.see(at_seconds, is_shared):
+            self._episodes.revise()
+
+    def interrupt(self, at_seconds: float) -> None:
+        """A person acts on the cluster. No earlier item will tell the effects."""
+        self._episodes.interrupt(at_seconds)
+
     def _silent(self, event: Event) -> None:
         self._silences.silent(event)
         self._leaders.silent(event.fields["member"], event.at_seconds)
@@ -97,10 +109,12 @@ class Story:
         self._leaders.alive(event.fields["member"])
 
     def _accused(self, event: Event) -> None:
-        """If the member was asked to stop, the story has said so."""
-        member = event.fields["member"]
+        """If the member was asked to stop, the story has said so. A node still lists the accusers
+        that have fallen silent since."""
+        member, misses = event.fields["member"], self._silences.misses
         if self._silences.knows(member) and not self._silences.is_stopping(member):
-            self._accusations.accused(event)
+            accusers = [each for each in event.fields["accusers"] if not misses(event.node, each)]
+            self._accusations.accused(event, accusers)
 
     def _role(self, event: Event) -> None:
         self._leaders.role(event, self._silences.is_fresh(event.node, event.at_seconds))
@@ -127,6 +141,9 @@ class Story:
     def _layout(self, event: Event) -> None:
         result = "done" if event.fields["has_switched"] else "cancelled"
         self._episodes.grow(LayoutSwitch(event.at_seconds, event.fields["groups"], result))
+        if event.fields["has_switched"]:
+            self._layouts.switched(event.at_seconds, event.fields["groups"] == ONE)
+            self._episodes.revise()
 
     def _disk(self, event: Event) -> None:
         """A disk that works is news only if it did not work before."""

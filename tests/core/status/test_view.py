@@ -69,9 +69,15 @@ class ViewTests(SynchronousTestCase):
         return message
 
     def test_a_shared_log(self) -> None:
-        self.assertNotIn("shared", self.message(0.0, view(verdict())))
+        self.assertIs(self.message(0.0, view(verdict()))["shared"], False)
         self.assertIs(self.message(1.0, view(verdict(), is_shared=True))["shared"], True)
-        self.assertIsNone(self.message(2.0, view(verdict()))["shared"])
+        self.assertIs(self.message(2.0, view(verdict()))["shared"], False)
+
+    def test_a_cache_that_no_node_reports(self) -> None:
+        """After a failover, it stays on the page with an unknown size."""
+        self.message(0.0, view(verdict(), eviction={"bytes": 5, "bytes_max": 9}))
+        message = self.message(1.0, view(verdict()))
+        self.assertEqual(message["eviction"], {"bytes": None, "bytes_max": 9})
 
     def test_first_view(self) -> None:
         """The first message has everything."""
@@ -160,6 +166,17 @@ class ViewTests(SynchronousTestCase):
         self.assertEqual(message["nodes"][A], ["up", 0, 3])
         self.assertIsNone(self.changes.message(1.5, view(verdict(term=1))))
         self.assertIsNone(self.changes.message_of(elected(A, 1, A, C)))
+
+    def test_a_shared_log_gets_its_leader_at_once(self) -> None:
+        """No message has only some of its partitions led. The switch is news before its view."""
+        self.message(0.0, view(verdict(0, term=1), verdict(1, term=1)))
+        self.changes.message_of(event("layout", B, groups="one", has_switched=True))
+        first = elected(B, 2, B, C)
+        message = self.changes.message_of(first)
+        self.assertEqual([row[:2] for row in message["partitions"].values()], [[B, 2], [B, 2]])
+        self.assertEqual(message["votes"], [[0, 2, B, [B, C]]])
+        second = first._replace(fields={**first.fields, "partition": 1})
+        self.assertIsNone(self.changes.message_of(second))
 
     def test_silent_leader(self) -> None:
         """A partition has no leader from the moment in which most members miss its leader."""
