@@ -24,7 +24,9 @@ from kvtwist.core.address import Address
 from kvtwist.core.ring import hash_bytes, partition_of
 from kvtwist.core.status.view import story_message
 from kvtwist.core.story import StoryItem
+from kvtwist.errors import Unavailable
 from kvtwist.web.page import page
+from kvtwist.web.posts import PostResource, json_answer
 from kvtwist.web.server import GetResource, HttpPort, WebRequest, html
 from kvtwist.web.viewers import Viewers
 from tests.browser import Browser
@@ -152,6 +154,33 @@ class BrowserTests(TestCase):
         self.assertEqual(await browser.evaluate("posts.length"), len(posts) + 1, "a later click")
         return posts
 
+    async def is_in_view(self, selector):
+        """Whether the whole element is in the window, and nothing covers its middle."""
+        return await self.browser.evaluate(f"""{{
+            const it = {_element(selector)}, box = it.getBoundingClientRect();
+            const top = document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2);
+            it.contains(top) && box.y >= 0 && box.bottom <= innerHeight && box.right <= innerWidth;
+        }}""")
+
+    async def reload(self):
+        """Return when the new page runs."""
+        await self.browser.evaluate("window.isOld = true")
+        await self.browser.call("Page.reload")
+        await self.browser.until("!window.isOld && document.readyState === 'complete'")
+
+    @contextlib.asynccontextmanager
+    async def hidden(self):
+        """Put another tab in front."""
+        call = self.browser.call
+        own = (await call("Target.getTargetInfo"))["targetInfo"]
+        other = await call("Target.createTarget", url="about:blank")
+        try:
+            await self.browser.until("document.hidden")
+            yield
+        finally:
+            await call("Target.closeTarget", **other)
+            await call("Target.activateTarget", targetId=own["targetId"])
+
     async def click(self, selector: str) -> None:
         await self.browser.evaluate(f"{_element(selector)}.click()")
 
@@ -170,15 +199,22 @@ class PageTests(BrowserTests):
         self.watched: DeferredQueue[int] = DeferredQueue()  # 1: a page is open, 0: none is
         self.viewers = Viewers(reactor, lambda: self.facts, self.watched.put)
         self.act = _Act()
+        self.outage = ""
         (self.port,) = free_ports(1)
         self.listen()
         self.addCleanup(lambda: self.server.stop())
+
+    async def keys(self):
+        if self.outage:
+            raise Unavailable(self.outage)
+        return {"keys": [], "next": None}
 
     def listen(self) -> None:
         paths = {
             "/": GetResource(lambda: html(page(self.recording))),
             "/events": self.viewers,
             "/act": self.act,
+            "/keys": PostResource(SECRET, (), json_answer(self.keys)),
         }
         self.server = HttpPort(reactor, Address("127.0.0.1", self.port), {}, paths)
         self.server.listen()
@@ -289,6 +325,20 @@ class RecordingTests(PageTests):
         rows = "[...document.querySelectorAll('#partitions tbody th')].map(th => th.textContent)"
         self.assertEqual(await self.browser.evaluate(rows), ["all"])
         self.assertIn("share one Raft log", await self.text("#partitions-note"))
+
+    async def test_cache(self):
+        """It rewinds with the page, and its size can be unknown."""
+        cache = {"bytes": 768 << 10, "bytes_max": 1 << 20, "evicted": 4321, "notes": [HOSTILE]}
+        unknown = {"t": 30, "eviction": cache | {"bytes": None}}
+        await self.show(cluster(), {"t": 20, "eviction": cache}, unknown)
+        await self.browser.evaluate("goTo(20, false)")
+        text = await self.text("#cache")
+        self.assertRegex(text, "768 KiB of 1.0 MiB.*4,321 evicted.*75% full")
+        self.assertIn(HOSTILE, text)
+        await self.browser.evaluate("goTo(30, false)")
+        self.assertNotIn("full", await self.text("#cache"))
+        await self.browser.evaluate("goTo(10, false)")
+        self.assertNotIn("cache", await self.text("#charts"))
 
     async def test_a_partition_that_moves(self) -> None:
         """It has one copy more for a while. The new copy is in the picture, but does not count."""
@@ -426,6 +476,8 @@ class LivePageTests(PageTests):
         await self.server.stop()
         await self.sees("#sentence", "This page came from node-1, which does not answer.")
         self.assertIn("another node, for example node-2", await self.text("#more"))
+        self.assertEqual(await self.text("#nodes .how"), "does not answer")
+        self.assertEqual(await self.text("#nodes li:nth-child(2) .how"), "last known: works")
         self.facts = [{**cluster(), "t": 1.0, "title": "Another run"}]
         self.listen()
         await self.sees("#title", "Another run")
@@ -494,17 +546,50 @@ class LivePageTests(PageTests):
         """A hidden page closes its stream, because a browser has only six for each server."""
         await self.show()
         self.assertEqual(await self.watched.get(), 1)
-        for is_hidden, viewers in (("true", 0), ("false", 1)):
-            await self.browser.evaluate(
-                "Object.defineProperty(document, 'hidden',"
-                f" {{value: {is_hidden}, configurable: true}});"
-                "document.dispatchEvent(new Event('visibilitychange'))"
-            )
-            self.assertEqual(await self.watched.get(), viewers)
+        await self.sees("#sentence", "Everything works.")
+        async with self.hidden():
+            self.assertEqual(await self.watched.get(), 0)
             story = [item(1, 15.0, "An election that the page did not see")]
             self.facts = [{**cluster(), "t": 20.0, "story": story}]
+        self.assertEqual(await self.watched.get(), 1)
         await self.sees("#story", "did not see")
         self.assertNotIn("See it 10 times slower", await self.text("#story"))
+
+    async def test_story_outlasts_the_server(self):
+        """The next server numbers its items anew, and knows only a part of the past."""
+        self.facts = [cluster(began=1, story=[item(1, 8, "First."), item(2, 9, "Second.")])]
+        await self.show()
+        await self.sees("#story", "Second.")
+        await self.server.stop()
+        story = [item(1, 9, "Second, from one witness."), item(2, 19, "Third.")]
+        self.facts = [cluster(t=20, began=18, story=story)]
+        self.listen()
+        await self.sees("#story", "Third.")
+        texts = "[...document.querySelectorAll('#story li > p')].map(each => each.textContent)"
+        self.assertEqual(await self.browser.evaluate(texts), ["Third.", "Second.", "First."])
+
+    async def test_keys_return_after_an_outage(self):
+        self.facts, self.outage = [cluster(can=["browse"])], "no majority"
+        await self.show()
+        await self.sees("#keys-trouble", "no majority")
+        self.outage = ""
+        await self.sees("#keys-note", "Page 1")
+        self.assertEqual(await self.text("#keys-trouble"), "")
+
+    async def test_a_new_secret(self):
+        """The errors of the old one are in view on a phone, and go with it."""
+        self.facts = [cluster(can=["browse", "kill"])]
+        await self.browser.look_like(360, 640)
+        await self.show()
+        await self.sees("#keys-note", "Page 1")
+        await self.browser.evaluate("location.hash = 'old'")
+        await self.sees("#keys-trouble", "open the address")
+        await self.click("#nodes button")
+        await self.sees("#trouble", "the secret is wrong")
+        self.assertTrue(await self.is_in_view("#trouble"))
+        await self.browser.evaluate(f"location.hash = '{SECRET}'")
+        await self.sees("#keys-note", "Page 1")
+        self.assertEqual(await self.text("#trouble") + await self.text("#keys-trouble"), "")
 
     async def test_buttons(self) -> None:
         """A node can be killed with its button, if the server allows it and knows the secret."""
@@ -635,6 +720,46 @@ class QueueDashboardTests(BrowserTests):
         await self.sees("#outcome", "Cancelled")
         self.assertIsNone(await jobs.show(job_id))
 
+    async def test_the_chosen_queue(self):
+        """It outlasts a reload, but not a filter that hides it. Its name is whole."""
+        long_name = "n" * 100 + "-end"
+        await self.client.queue("mail").put("letter")
+        await self.client.queue(long_name).put("parcel")
+        await self.browser.look_like(360, 800)
+        await self.sees("#queues", long_name)
+        await self.click("#queues tr:nth-child(2) th button")
+        await self.sees("#jobs", "parcel")
+        width = "Math.max(byId('queues').parentNode.scrollWidth, document.body.scrollWidth)"
+        self.assertLessEqual(await self.browser.evaluate(width), 360)
+        await self.reload()
+        await self.sees("#jobs", "parcel")
+        await self.browser.evaluate("byId('filter').value = 'mail'; byId('filter').oninput()")
+        await self.sees("#jobs", "letter")
+        await self.browser.evaluate("byId('job-id').value = 'gone'; byId('find').requestSubmit()")
+        await self.sees("#jobs-note", "The job may be done.")
+        await self.browser.evaluate("byId('filter').value = 'none'; byId('filter').oninput()")
+        self.assertTrue(await self.browser.evaluate("byId('jobs-panel').hidden"))
+        self.assertTrue(await self.is_in_view("#filter"))
+
+    async def test_a_failed_retry_is_in_view(self):
+        """Also when the outage has hidden all panels."""
+        await self.client.queue("mail").put("", id="a", delay_seconds=3600)
+        await self.sees("#jobs", "Run now")
+        await self.browser.evaluate("window.press = document.querySelector('.retry').onclick")
+        self.server.signal(signal.SIGINT)
+        await self.sees("#sentence", "The queues cannot be read.")
+        await self.browser.evaluate("press({})")
+        await self.sees("#outcome", "The request to retry the job a was not confirmed")
+        self.assertTrue(await self.is_in_view("#outcome"))
+
+    async def test_hidden_page(self):
+        """It stops polling, and catches up when it is shown."""
+        async with self.hidden():
+            await self.client.queue("mail").put("hello")
+            await self.browser.until("overview.silentMs > 2 * POLL_MS")
+            self.assertEqual(await self.text("#queues"), "")
+        await self.sees("#jobs", "hello")
+
     async def check_double_click(self, jobs, state):
         """The rows move after the first click."""
         await self.sees("#states", f"{state.capitalize()} 3")
@@ -701,7 +826,7 @@ class LocalClusterTests(BrowserTests):
         port = page_port + 1
         self.peers = f":{port}"
         command = (*KVCLI, "local", "3", f"--port={port}", f"--dashboard-port={page_port}")
-        self.local = self.processes.run(command, "local")
+        self.local = self.processes.run((*command, "--groups=each"), "local")
         self.addCleanup(self.stop)
         line = self.local.wait_for("http://localhost.*")
         await self.browser.open(line[line.index("http://") :])
@@ -781,6 +906,18 @@ class LocalClusterTests(BrowserTests):
         await self.browser.open(await self.browser.evaluate("window.to"))
         await self.sees("#queues", "app:mail prefix app:")
         await self.sees("#jobs", HOSTILE)
+
+    async def test_all_nodes_are_down(self):
+        """A reload keeps the story, and the buttons that start the nodes."""
+        for number in (1, 2, 3):
+            await self.click(f"#nodes li:nth-child({number}) button")
+            await self.sees(f"#nodes li:nth-child({number})", "is down")
+        await self.reload()
+        await self.sees("#sentence", "node-1, node-2 and node-3 are down")
+        await self.sees("#story", "You killed node-3.")
+        self.assertNotIn("complete", await self.text("#partitions"))
+        await self.press("Start")
+        await self.sees("#story", "You started node-2 again.")
 
     async def test_add_a_node(self) -> None:
         """A node that is added on the page becomes a member."""

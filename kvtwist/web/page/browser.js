@@ -3,6 +3,8 @@
 /* The key browser of `kvcli local`. It reads only when it is asked to: its reads count in the charts.
    What it reads is no part of the timeline, so no recording has it. */
 
+const REREAD_MS = 2000; // after an outage
+
 class KeyBrowser {
   /* `post` sends a request to the server. */
   constructor(post) {
@@ -19,13 +21,20 @@ class KeyBrowser {
     if (isShown && !this.reading) this.read("", [""]);
   }
 
+  /* The server or the secret is another one. */
+  restart() {
+    if (this.reading) this.read(byId("prefix").value, [""]);
+  }
+
   /* `starts` says where the wanted page begins, after those of all pages before it. */
   async read(prefix, starts) {
+    clearTimeout(this.timer);
     this.reading?.abort();
     const { signal } = (this.reading = new AbortController());
     draw(byId("keys-note"), "Reading…");
-    const { answer, trouble } = await this.post("keys", { prefix, start: starts.at(-1) }, signal);
+    const { answer, trouble, isRefused } = await this.post("keys", { prefix, start: starts.at(-1) }, signal);
     if (signal.aborted) return;
+    if (trouble && !isRefused) this.timer = setTimeout(() => this.read(prefix, starts), REREAD_MS);
 
     const { keys, next } = answer ?? { keys: [] };
     const button = (text, to) => element("button", { disabled: !to, onclick: () => this.read(prefix, to) }, text);

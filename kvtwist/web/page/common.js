@@ -16,6 +16,12 @@ async function post(path, fields, signal) {
   }
 }
 
+/* Shows what came of a button, at a fixed place in the window. Without `content`, the notice goes. */
+function notify(id, content) {
+  draw(byId(id), content && [
+    element("span", content), element("button", { class: "link", onclick: () => notify(id) }, "Close")]);
+}
+
 const DOUBLE_CLICK_MS = 500;
 let actedAt = -Infinity;
 

@@ -35,6 +35,8 @@ let clockOffset = null; // The server's time minus ours, in seconds; null withou
 let lostAt = 0;
 let heardAt = 0;
 let stallTimer = null;
+let serverBegan; // It tells a restart of the server.
+let toldUntil = -Infinity; // An earlier server has told the story until then.
 
 const seconds = () => performance.now() / 1000;
 const isSilent = () => seconds() - heardAt > SILENT_SECONDS;
@@ -126,9 +128,20 @@ function showIfChanged() {
   shownTime = now;
 }
 
-function headline() {
+function isOutdated() {
   const isLost = clockOffset === null && seconds() - lostAt > HEADLINE_SECONDS;
-  if (followsNow && (isLost || isSilent())) return withoutServer();
+  return followsNow && (isLost || isSilent());
+}
+
+/* The cluster at the shown moment. Without the server, it is known only that its node does not answer. */
+function shownState() {
+  const state = timeline.at(time);
+  if (!isOutdated()) return state;
+  return { ...merge(state, { nodes: state.from && { [state.from]: ["silent"] } }), outdated: true };
+}
+
+function headline() {
+  if (isOutdated()) return withoutServer();
   const lasting = HEADLINE_SECONDS * (followsNow ? 1 : speed);
   return timeline.summary(time, isPlaying ? lasting : 0) ?? WAITING;
 }
@@ -143,7 +156,7 @@ function withoutServer() {
 }
 
 function show() {
-  const state = timeline.at(time), { members } = state;
+  const state = shownState(), { members } = state;
   drawHeadline(headline(), isLive && !followsNow ? Math.round(timeline.end - time) : 0);
   showTime();
   document.body.classList.toggle("waiting", !members);
@@ -243,23 +256,31 @@ function receive(messages) {
   expectMessage();
   if (!messages.length) return; // a heartbeat
   if (clockOffset === null) beginStream(messages[0]);
-  for (const message of messages) timeline.add(message);
+  for (const message of messages) timeline.add({ ...message, story: newsOf(message) });
   clockOffset = Math.max(clockOffset ?? -Infinity, messages.at(-1).t - heardAt);
 }
 
-/* A new stream begins with all facts and the whole story. After a restart of the server, its times and
-   the ids of the story mean something else. */
+/* A new stream begins with all facts and the whole story. After a restart of the server, its times may
+   mean something else. */
 function beginStream(first) {
   const last = timeline.messages.at(-1)?.t ?? 0;
   const clockJump = Math.abs(first.wall - first.t - timeline.wallOrigin);
   if (first.t < last || clockJump > 5) timeline = new Timeline();
   else if (last > 0) timeline.gaps.push([last, first.t]);
-  for (const [id, item] of timeline.items) if (item.level !== "act") timeline.items.delete(id);
+  if (first.began === serverBegan) return;
+  serverBegan = first.began;
+  toldUntil = timeline.messages.length ? last : -Infinity;
+  keyBrowser.restart();
+}
+
+/* A restarted server knows less of the past, and numbers its items anew. So the page keeps what it has. */
+function newsOf({ story }) {
+  return story?.filter(({ at }) => at > toldUntil).map(item => ({ ...item, id: `${serverBegan} ${item.id}` }));
 }
 
 async function act(what, node) {
   if (what === "kill") tried.add("kill");
-  draw(byId("trouble"), (await post("act", { do: what, node })).trouble);
+  notify("trouble", (await post("act", { do: what, node })).trouble);
 }
 
 /* -- Save ------------------------------------------------------------------------------------------------ */
@@ -338,6 +359,12 @@ function choose(event) {
 for (const id of ["ring", "partitions"]) byId(id).onpointerover = byId(id).onpointerleave = choose;
 
 byId("open-queues").onclick = () => window.open(`queue-dashboard${location.hash}`, "_blank", "noopener");
+
+/* A browser does not load the page again for an address that has only another secret. */
+window.onhashchange = () => {
+  notify("trouble");
+  keyBrowser.restart();
+};
 
 /* -- Begin ----------------------------------------------------------------------------------------------- */
 

@@ -51,17 +51,18 @@ const REASONS = {
     "The node was only slow, or cut off. It has heard that it is suspect or dead, and says to all that it is " +
     "alive. Its news has a higher number than the accusation, so it counts more.",
   back:
-    "While the node was away, others became the leaders of its partitions. It learns that from the first " +
-    "messages that it gets, and follows them. It still has every write that was on its disk, and the new " +
+    "If the node was a leader, others may have taken over while it was away. It learns who leads from the first " +
+    "messages that it gets, and follows them. It still has every write that was on its disk, and the " +
     "leaders send it those that it has missed. Raft paper, section 5.3.",
   election:
     "Each partition needs a leader: only the leader accepts writes, and the other copies follow it. A new " +
     "partition has no leader yet, and a silent one must be replaced. Then another copy becomes a candidate: " +
     "it votes for itself, and asks the others for their votes. A node votes only for a copy that is at " +
     "least as new as its own. With the votes of a majority, the candidate leads. The method is called Raft: " +
-    "this is section 5.2 of its paper.",
+    "this is section 5.2 of its paper. Partitions that share one log hold a single election together.",
   "hand-over":
-    "Each partition has a node that normally leads it, so that all nodes have equal work. If another node " +
+    "Each log has a node that normally leads it. Partitions that share one log all have the same node, and " +
+    "separate logs are spread over the nodes. If another node " +
     "leads, it waits until the normal leader has all writes, and asks it to hold an election at once. " +
     "Raft dissertation, section 3.10.",
   "gave up":
@@ -90,7 +91,7 @@ const REASONS = {
 };
 
 const ABOUT_VOTES =
-  "Elections are numbered: the number is the term. Each copy of a partition has one vote in a term, so a " +
+  "Elections are numbered: the number is the term. Each replica of a log has one vote in a term, so a " +
   "term never has two leaders.";
 
 /* For people who hear the page, and do not see it. */
@@ -113,7 +114,7 @@ function drawHeadline([level, sentence, more], secondsAgo) {
 /* -- Nodes ----------------------------------------------------------------------------------------------- */
 
 /* `can` lists the buttons that may be shown. `onAct` gets the button's name and the node's name. */
-function drawNodes({ members, nodes, copies, partitions, details }, can, onAct) {
+function drawNodes({ members, nodes, copies, partitions, details, from, outdated }, can, onAct) {
   const stuck = Object.values(partitions).filter(row => lacksMajority(row, nodes));
   byId("nodes").classList.toggle("many", members.length > 4);
   draw(byId("nodes"), members.map(name => {
@@ -121,9 +122,10 @@ function drawNodes({ members, nodes, copies, partitions, details }, can, onAct) 
     const verdict = accusation && `declared ${accusation} by the others`;
     const blocked = state === "up" && stuck.filter(row => row[4].some(([member]) => member === name)).length;
     const own = blocked ? `has no majority for ${counted(blocked, "partition")}` : NODE_STATES[state] ?? state;
-    const how = [own, verdict, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
+    const lastKnown = outdated && name !== from ? "last known: " : "";
+    const how = lastKnown + [own, verdict, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
     const buttons = (BUTTONS[state] ?? []).filter(each => can.includes(each));
-    const look = `card node ${blocked ? "troubled" : looks(state)} ${membership ? "changing" : ""}`;
+    const look = `card node ${blocked ? "troubled" : looks(state)} ${membership ? "changing" : ""} ${outdated ? "outdated" : ""}`;
     return element("li", { key: name, class: look },
       badge(members, name),
       element("div",
@@ -152,7 +154,7 @@ function detailsOf({ address, version, uptime_minutes, keys, data_bytes, free_by
 
 function workOf([state, leads = 0, held = 0], copies) {
   // A cluster in memory has one copy of each partition, and no disk.
-  if (["down", "frozen"].includes(state) && copies > 1) {
+  if (["down", "frozen"].includes(state) && copies > 1 && held > 0) {
     return "Nothing is lost: its replicas stay on its disk, and other nodes have replicas, too.";
   }
   if (isAway(state)) return "";
@@ -275,7 +277,7 @@ function drawPartitions({ members, partitions, copies: wanted, shared }, chosen)
 
   draw(byId("partitions-note"), isLong
     ? `${rows.length} of ${all.length} partitions need attention. The table lists only these.`
-    : (isShared ? "They share one Raft log and one leader" : "Each one has its own leader") +
+    : (shared ? "They share one Raft log" : "Each one has its own leader") +
       ", and a write counts when a majority of the replicas has it on disk. " +
       "Term: the number of its last election. Entries: how many changes it had so far.");
   draw(byId("partitions"),

@@ -37,7 +37,7 @@ class Poll {
 
 const overview = new Poll("overview");
 const listing = new Poll("listing");
-let chosen = { address: "", state: "", id: "" };
+let chosen = history.state ?? { address: "", state: "", id: "" }; // A reload keeps that state.
 
 function refresh() {
   overview.refresh();
@@ -46,14 +46,15 @@ function refresh() {
 
 function choose(address, state, id = "") {
   chosen = { address, state, id };
+  history.replaceState(chosen, "");
   listing.answer = listing.trouble = undefined;
   byId("job-id").value = id;
-  draw(byId("outcome"));
   refresh();
   drawPage();
 }
 
 function reveal(...choice) {
+  notify("outcome");
   choose(...choice);
   byId("jobs-bar").scrollIntoView({ block: "nearest" });
 }
@@ -62,10 +63,10 @@ async function change(what, job) {
   const name = `the job ${job.id.text}`;
   const caveat = job.state === "running" ? " A handler on a thread may run on." : "";
   if (what === "cancel" && !confirm(`Cancel ${name}? This deletes it.${caveat}`)) return;
-  draw(byId("outcome"), "Sending…");
+  notify("outcome", "Sending…");
   const { answer, trouble, isRefused } = await post(what, { address: chosen.address, id: job.exact_id }, AbortSignal.timeout(REQUEST_MS_MAX));
   const [done, why] = what === "retry" ? ["Retried", "is no longer dead or delayed"] : ["Cancelled", "no longer exists"];
-  draw(byId("outcome"), trouble
+  notify("outcome", trouble
     ? element("span", { class: "error" }, `The request to ${what} ${name} was ${isRefused ? "refused" : "not confirmed"}: ${trouble}`)
     : answer.changed ? `${done} ${name}.` : `Nothing changed, because ${name} ${why}.`);
   refresh();
@@ -102,24 +103,26 @@ function drawStatus() {
   draw(byId("more"), more);
   draw(byId("age"), overview.answer && `Counted ${overview.age} ago`);
   const { answer, trouble } = listing;
+  const hint = chosen.id && !answer?.jobs.length ? ". The job may be done." : "";
   draw(byId("jobs-note"), answer
-    ? `${answer.has_more ? "The first " : ""}${counted(answer.jobs.length, `${chosen.state} job`.trim())}${chosen.id && " with this id"}, read ${listing.age} ago`
+    ? `${answer.has_more ? "The first " : ""}${counted(answer.jobs.length, `${chosen.state} job`.trim())}${chosen.id && " with this id"}, read ${listing.age} ago${hint}`
     : element("span", { class: trouble && "error" }, trouble ?? "Reading…"));
 }
 
 function drawPage() {
   const all = worstFirst(overview.answer?.queues ?? []);
-  const queue = all.find(each => each.address === chosen.address);
-  if (!queue && all.length) return choose(all[0].address, "");
+  const queues = all.filter(each => each.name.text.toLowerCase().includes(byId("filter").value.toLowerCase()));
+  const queue = queues.find(each => each.address === chosen.address);
+  if (!queue && queues.length) return choose(queues[0].address, "");
 
   const prefix = overview.answer?.prefix.text;
   const title = prefix ? `Queues with the prefix ${prefix}` : "Queues";
   document.title = `${title} · kvtwist`;
   draw(byId("title"), title);
   drawStatus();
-  for (const card of document.querySelectorAll(".card")) card.hidden = !queue;
+  for (const card of document.querySelectorAll(".card")) card.hidden = !all.length;
+  byId("jobs-panel").hidden = !queue;
 
-  const queues = all.filter(each => each.name.text.toLowerCase().includes(byId("filter").value.toLowerCase()));
   const lines = (field, line) => queues.flatMap(each => each[field].map(row => line(each, row, reveal)));
   drawPanel("queues", QUEUE_TITLES, queues.map(each => lineOfQueue(each, each === queue, reveal)));
   drawPanel("workers", WORKER_TITLES, lines("workers", lineOfWorker), "Programs that call work() or take() are not listed.");
@@ -142,6 +145,7 @@ function drawJobs(queue) {
   drawTable("jobs", JOB_TITLES, jobs.map((job, position) => linesOfJob(job, now, position === 0, change)));
 }
 
+byId("job-id").value = chosen.id;
 byId("filter").oninput = drawPage;
 byId("find").onsubmit = event => {
   event.preventDefault();

@@ -32,10 +32,8 @@ class Timeline {
     this.end = Math.max(this.end, message.t);
 
     for (const item of message.story ?? []) {
-      // After a new connection, what a person does gets the old numbers again.
-      const id = item.level === "act" ? `${item.id} at ${item.at}` : item.id;
-      if (item.text) this.items.set(id, { ...item, id });
-      else this.items.delete(id);
+      if (item.text) this.items.set(item.id, item);
+      else this.items.delete(item.id);
     }
     while (this.items.size > STORY_ITEMS_MAX) this.items.delete(this.items.keys().next().value);
     for (const vote of message.votes ?? []) this.votes.push([message.t, ...vote]);
