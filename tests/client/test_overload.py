@@ -245,7 +245,8 @@ class OverloadTests(LoadCase):
         began = self.clock.now
         for _ in range(int(self.peak * TIMEOUT_SECONDS)):
             self.outcomes.add(self.client.put_many({next(self.keys): VALUE for _ in range(10)}))
-        self.assert_copes(began, 4.0)
+        # The client sheds three latencies before the deadline, and a late save can make that 1.1 s.
+        self.assert_copes(began, 3.8)
 
 
 class WindowTests(LoadCase):

@@ -1,5 +1,7 @@
 """The groups of a node share their trips to the disk."""
 
+from twisted.internet.defer import gatherResults
+
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import records
 from kvtwist.testing.memory_engine import MemoryEngine
@@ -30,6 +32,15 @@ class FetcherTests(DurableCase):
         self.result(self.client.put_many(dict.fromkeys(VALUES, "")))
         self.cluster.run(1)
         self.assertIn(len(self.calls), range(3, 16))
+        self.assert_only_keys_are_counted()
+
+    def test_single_puts(self):
+        """They do not wait for the records that they replace."""
+        self.result(gatherResults([self.client.put(key, "") for key in VALUES]))
+        self.cluster.run(1)
+        self.assert_only_keys_are_counted()
+
+    def assert_only_keys_are_counted(self):
         for number in (1, 2, 3):
             sizes = [each.machine.data_bytes for each in self.replicas(number).partitions.values()]
             self.assertEqual(sum(sizes), sum(map(len, VALUES)))

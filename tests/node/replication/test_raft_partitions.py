@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -165,7 +165,7 @@ class RestartTests(DurableCase):
         disk = self.cluster.disks[1]
         for _ in range(3 * PARTITIONS * LOG_ENTRIES_MAX // 500):
             wanted = {f"key-{number}": "v" for number in range(500)}
-            self.result(self.client.put_many(wanted))
+            self.result(gatherResults([self.client.put(*each) for each in wanted.items()]))
         self.cluster.run(1.0)
         self.result(self.client.put_many(wanted))  # what removes entries is synced with others
         for partition in range(PARTITIONS):

@@ -115,7 +115,7 @@ FOUND_BY = {
         "node.controller.test_membership.LeavingTests.test_a_lost_disk_is_found"
     ),
     "replaced_records_are_not_counted": (
-        "node.replication.test_fetcher.FetcherTests.test_put_many"
+        "node.replication.test_fetcher.FetcherTests.test_single_puts"
     ),
     "replica_id_reused": "core.controller.test_members.MoveTests.test_move",
     "replica_made_by_message": "node.controller.test_moves.EndedReplicaTests.test_a_late_message",
