@@ -147,9 +147,7 @@ class ConsistencyTests(BackupCase):
             version = self.put("k", f"{number}")
             self.result(self.begin_backup())
             contents = self.read_back()[partition_of(b"k", self.partitions)]
-            record = contents.get(b"k")
-            assert record is not None
-            self.assertEqual((record.value, record.version), (b"%d" % number, version))
+            self.assertEqual(contents.find(b"k"), (b"%d" % number, version, 0))
 
     def test_large_values(self) -> None:
         """Values longer than a piece, and many short values in one piece, are both complete."""
