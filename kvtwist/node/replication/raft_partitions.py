@@ -129,6 +129,8 @@ class RaftPartitions:
         3. It is shed if too many writes wait in the log, unless `_may_shed` exempts it.
         4. It waits in front of a shared log if `LargeWrites` says so. Otherwise it is proposed.
 
+        A `BulkWrite` never waits. It is refused instead, and also if the disk is saturated.
+
         :raises NotLeader: when another node leads the partition.
         :raises KeyLocked: when a write must wait in the `Partition.lock_queue`.
         :raises KvtwistError: when nothing was done for another reason.
@@ -160,6 +162,8 @@ class RaftPartitions:
             # replica would never resume the write, so `submit_write` must refuse it.
             may_wait = log.partition_count > 1 and log.stop_reason is None
             if may_wait and log.large_writes.must_wait(entry):
+                if isinstance(entry, BulkWrite):  # a later refusal would fail all its keys
+                    raise Overloaded("only the keys of a waiting write must wait behind it")
                 resume = partial(self._resume, replica, replica.raft.term, request, entry)
                 log.large_writes.add(entry, resume)
                 # The coordinator counts a waiting joint commit among the open transactions.

@@ -4,6 +4,7 @@ from kvtwist.core.cluster.cluster_version import FLOOR_VERSION
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import BulkWrite, encode, operations_of
 from kvtwist.errors import ManyFailed, TooLarge
+from kvtwist.node.replication.log import large_writes
 from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.replication.serving.lock_queue import Claim
@@ -107,11 +108,34 @@ class SharedLogTests(JoinedTests):
 class LowerVersionTests(JoinedCase):
     def found(self):
         for number in self.cluster.disks:
-            self.cluster.start_node(number, cluster_version_max=FLOOR_VERSION)
+            self.cluster.start_node(number, cluster_version_max=FLOOR_VERSION, groups=self.groups)
         self.cluster.run(15.0)
         self.client = self.cluster.client()
 
     def test_each_key_has_an_entry_that_the_last_release_reads(self):
         self.result(self.client.put_many(ITEMS))
         self.assertEqual(len(self.entries), len(ITEMS))
+        self.assertEqual(self.stored(ITEMS), ITEMS)
+
+
+class LowerVersionSharedLogTests(LowerVersionTests):
+    groups = "one"
+
+    def test_behind_a_large_write_of_one_key(self):
+        """An entry that waited would be refused later, when its keys get no try of their own."""
+        self.result(self.client.put_many(ITEMS))
+        self.patch(large_writes, "WAIT_ABOVE_BYTES", 0)
+        waited = []
+        add = large_writes.LargeWrites.add
+
+        def noted(queue, command, resume):
+            waited.append([each.key for each in operations_of(command)])
+            add(queue, command, resume)
+
+        self.patch(large_writes.LargeWrites, "add", noted)
+        large = self.client.put_many({"key:6": "", "key:7": "x" * LARGE_BYTES, "key:8": ""})
+        small = self.client.put_many(ITEMS)
+        self.result(large)
+        self.assertEqual(self.result(small).keys(), ITEMS.keys())
+        self.assertEqual(waited, [[b"key:7"], [b"key:7"]])
         self.assertEqual(self.stored(ITEMS), ITEMS)
