@@ -303,7 +303,8 @@ class Changes:
         if view.eviction is None and (cache := self._parts.get("eviction")):
             view = replace(view, eviction=cache | {"bytes": None})  # a new leader has yet to count
         changed = _differences(self._parts, _parts(view))
-        self._is_shared = view.is_shared
+        if view.members:  # a look that has failed tells no layout
+            self._is_shared = view.is_shared
         if "shared" in changed:  # the terms of another layout do not compare
             self._partitions.clear()
         if partitions := self._changed_partitions(at_seconds, view.verdicts):

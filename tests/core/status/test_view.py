@@ -178,6 +178,12 @@ class ViewTests(SynchronousTestCase):
         second = first._replace(fields={**first.fields, "partition": 1})
         self.assertIsNone(self.changes.message_of(second))
 
+    def test_a_look_that_fails_keeps_the_layout(self) -> None:
+        self.message(0.0, view(verdict(0, term=1), verdict(1, term=1), is_shared=True))
+        self.changes.message(0.5, ClusterView())
+        message = self.changes.message_of(elected(B, 2, B, C))
+        self.assertEqual([row[:2] for row in message["partitions"].values()], [[B, 2], [B, 2]])
+
     def test_silent_leader(self) -> None:
         """A partition has no leader from the moment in which most members miss its leader."""
         self.message(0.0, view(verdict()))
