@@ -27,6 +27,7 @@ from kvtwist.core.raft.messages import (
     VoteResponse,
 )
 from kvtwist.core.state.answers import GenerationMismatch, GenerationSet
+from kvtwist.core.state.commands import BulkWrite
 from kvtwist.node.partitions.callbacks import ReadCallback
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.serving.partition import Partition
@@ -518,13 +519,17 @@ class Inspector:
         """A request for another generation than the partition's is refused (C5)."""
         group, answer = self.ledger.group_of(replica), self._answer
         current = group.generations[entry.index - 1]
-        asked = getattr(command, "generation", current)
-        if (asked != current) != isinstance(answer, GenerationMismatch):
-            what = f"{name}: group {replica.group}, {entry.index}: {command} in {current}: {answer}"
-            self.wrong("generation_is_checked", what)
-        if isinstance(answer, GenerationMismatch) and not getattr(command, "session", 0):
-            # Its leader has chosen the generation.
-            self.wrong("leader_knows_the_generation", f"{name}: group {replica.group}: {command}")
+        is_bulk = isinstance(command, BulkWrite)
+        pairs = zip(command.writes, answer.answers, strict=True) if is_bulk else [(command, answer)]
+        for request, own in pairs:
+            is_refused = isinstance(own, GenerationMismatch)
+            if (getattr(request, "generation", current) != current) != is_refused:
+                what = f"group {replica.group}, {entry.index}: {request} in {current}: {own}"
+                self.wrong("generation_is_checked", f"{name}: {what}")
+            if is_refused and not getattr(request, "session", 0):
+                # Its leader has chosen the generation.
+                what = f"{name}: group {replica.group}: {request}"
+                self.wrong("leader_knows_the_generation", what)
         is_changed = isinstance(answer, GenerationSet)
         group.generations[entry.index] = command.new_generation if is_changed else current
 

@@ -1,4 +1,4 @@
-"""Which configurations of a group still count."""
+"""Which configurations of a group still count, and which requests have its generation."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from types import SimpleNamespace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Configuration
+from kvtwist.core.state.answers import AnsweredEach, GenerationMismatch, Written
+from kvtwist.core.state.commands import BulkWrite, SinglePut
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.ledger import GroupLedger, Ledger, Violation
 
@@ -47,3 +49,22 @@ class ConfigurationTests(SynchronousTestCase):
         inspector = Inspector(Ledger({}), SimpleNamespace(clock=None))
         error = self.assertRaises(Violation, inspector._dropped, group, before, after)
         self.assertEqual(error.invariant, "replica_is_removed_before_it_is_dropped")
+
+
+class GenerationTests(SynchronousTestCase):
+    def check(self, *answers):
+        """The group has generation 2, and the second write of a bulk entry has 1."""
+        group, wrong = SimpleNamespace(generations={0: 2}), []
+        inspector = SimpleNamespace(
+            ledger=SimpleNamespace(group_of=lambda _: group),
+            wrong=lambda invariant, _: wrong.append(invariant),
+            _answer=AnsweredEach(answers),
+        )
+        bulk = BulkWrite(0, tuple(SinglePut(0, each, 7, each, 0, b"k", b"", 0) for each in (2, 1)))
+        replica, entry = SimpleNamespace(group=2), SimpleNamespace(index=1)
+        Inspector._is_of_its_generation(inspector, "node-1", replica, entry, bulk)
+        return wrong
+
+    def test_each_write_of_a_bulk_entry_is_checked(self):
+        self.assertEqual(self.check(Written(()), GenerationMismatch(1, 2)), [])
+        self.assertEqual(self.check(Written(()), Written(())), ["generation_is_checked"])
