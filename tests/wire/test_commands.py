@@ -182,7 +182,8 @@ class CommandTests(SynchronousTestCase):
                 "DescribeTopology": [],
                 "Gossip": [
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
-                    "fixed_ms", "is_ready", "sealed", "lagging", "spread_bytes", "cpu_share",
+                    "fixed_ms", "is_ready", "sealed", "lagging", "outrun", "spread_bytes",
+                    "cpu_share",
                     "wants_shares", "is_starved", "record_us", "matches", "stalled", "replaying",
                     "link_state", "link_ms", "link_rate", "link_load", "lost_member",
                 ],

@@ -60,13 +60,15 @@ class Origin:
     """Where the logs began when the layout was last switched.
 
     :ivar generation: follows the seal of the earlier groups.
-    :ivar voters: the *heirs*: in each group, the replicas that began with the sealed states.
+    :ivar voters: the first ones of each group. The *heirs* among them began with the sealed states.
+    :ivar empty: the voters that are no heirs. They began without data, as a minority.
     """
 
     generation: int
     index: int
     term: int
     voters: tuple[int, ...]
+    empty: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

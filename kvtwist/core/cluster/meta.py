@@ -74,7 +74,9 @@ def encode(topology: Topology) -> bytes:
     if topology.has_host_zones:  # release 0.11.0 ignores and drops it
         fields["has_host_zones"] = True
     if topology.origin is not None:
-        fields["origin"] = astuple(topology.origin)
+        fields["origin"] = astuple(topology.origin)[:4]
+        if topology.origin.empty:  # from cluster version 6 on
+            fields["empty_voters"] = topology.origin.empty
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -114,7 +116,7 @@ def _decode(data: bytes, epoch: int, is_partial: bool) -> Topology:
             revoked=tuple(fields["revoked"]) if fields["format"] > 4 else (),
             leaders=fields.get("leaders", SPREAD),
             layout=fields.get("layout", ""),
-            origin=_origin(*fields["origin"]) if "origin" in fields else None,
+            origin=_origin(fields) if "origin" in fields else None,
             has_host_zones=fields.get("has_host_zones", False),
             is_partial=is_partial,
             **{name: fields["settings"][name] for name in _SETTINGS},
@@ -160,8 +162,9 @@ def _members(rows: list[list[str]]) -> tuple[Member, ...]:
     )
 
 
-def _origin(generation: int, index: int, term: int, voters: list[int]) -> Origin:
-    return Origin(generation, index, term, tuple(voters))
+def _origin(fields: Mapping[str, Any]) -> Origin:
+    generation, index, term, voters = fields["origin"]
+    return Origin(generation, index, term, tuple(voters), tuple(fields.get("empty_voters", ())))
 
 
 def _group(

@@ -310,7 +310,10 @@ class Topology:
         return generation if is_seal(generation) else 0
 
     def is_heir(self, group: int, replica: int | None) -> bool:
-        return self.origin is not None and group != META and replica in self.origin.voters
+        origin = self.origin
+        if origin is None or group == META:
+            return False
+        return replica in origin.voters and replica not in origin.empty
 
     def candidates(self, group: Group) -> tuple[str, ...]:
         """The first of these members that is healthy should lead *group*."""

@@ -42,6 +42,7 @@ class Seen:
     :ivar supports: what each member says of its cluster version; ``None`` without a connection.
     :ivar is_new: whether the controller has bootstrapped the cluster in the last seconds.
     :ivar first_layout: its ``--groups``, if the cluster is still as it was bootstrapped.
+    :ivar outrun: the members whose copy of the shared log was outdated when it arrived.
     :ivar ready: the members that would soon apply a seal (`kvtwist.core.controller.layout`).
     :ivar sealed: the last report of each member.
     :ivar sealed_seconds: for how long the map has had its seal.
@@ -62,6 +63,7 @@ class Seen:
     supports: Mapping[str, Support | None] = field(default_factory=dict)
     is_new: bool = False
     first_layout: str = ""
+    outrun: Collection[str] = ()
     ready: Collection[str] = ()
     sealed: Mapping[str, Sealed] = field(default_factory=dict)
     sealed_seconds: float = 0.0

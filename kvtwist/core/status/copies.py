@@ -44,7 +44,12 @@ def copies(verdicts: Iterable[Verdict]) -> list[Copy]:
     return [*found.values()]
 
 
-def copy_notes(verdicts: Iterable[Verdict]) -> Iterator[str]:
+def copy_notes(verdicts: Sequence[Verdict]) -> Iterator[str]:
+    for member, numbers in by_endless_copy(verdicts, 1).items():
+        yield (
+            f"writes have outrun a snapshot of {partitions(numbers)} for {member}, so it needs "
+            "another one"
+        )
     for each in copies(verdicts):
         name = f"the snapshot of {partitions(each.partitions)} from {each.sender} to {each.member}"
         if each.error is not None:

@@ -642,13 +642,18 @@ def late_followers(verdicts: Iterable[Verdict]) -> dict[str, dict[str, int]]:
     return found
 
 
-def by_endless_copy(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
-    """The partitions that change faster than their snapshots travel, by the receiving member."""
+def by_endless_copy(
+    verdicts: Iterable[Verdict], outdated_min: int = OUTDATED_SNAPSHOTS_MAX
+) -> dict[str, list[int]]:
+    """The partitions that change faster than their snapshots travel, by the receiving member.
+
+    :param outdated_min: so many snapshots in a row must have been in vain.
+    """
     found: dict[str, list[int]] = {}
     for verdict in verdicts:
         for each in verdict.replicas:
             outdated = each.progress.outdated_snapshots if each.progress else 0
-            if outdated >= OUTDATED_SNAPSHOTS_MAX and verdict.partition is not None:
+            if outdated >= outdated_min and verdict.partition is not None:
                 found.setdefault(each.member, []).append(verdict.partition)
     return found
 

@@ -68,6 +68,7 @@ class Report(NamedTuple):
     stalled: frozenset[int] = frozenset()
     replaying: frozenset[int] = frozenset()
     link: LinkReport | None = None
+    outrun: tuple[str, ...] = ()
 
 
 class MapGossip:
@@ -176,6 +177,7 @@ class MapGossip:
             "is_ready": report.is_ready or None,
             "sealed": report.sealed and astuple(report.sealed),
             "lagging": report.lagging or None,
+            "outrun": report.outrun or None,
             "spread_bytes": report.spread_bytes,
             "cpu_share": report.cpu.share,
             "wants_shares": report.cpu.wants_shares or None,
@@ -255,6 +257,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     sealed = Sealed(*told) if len(told) == 3 and max(told) < _NUMBER_END else None
     shared = topology.groups[SHARED]
     lagging = (arguments.get("lagging") or ()) if shared.replica_of(name) else ()
+    outrun = (arguments.get("outrun") or ()) if shared.replica_of(name) else ()
     share = arguments.get("cpu_share")
     stalled, replaying = arguments.get("stalled") or (), arguments.get("replaying") or ()
     own = Report(
@@ -262,6 +265,7 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
         is_ready=bool(arguments.get("is_ready")),
         sealed=sealed,
         lagging=tuple(id for id in shared.voters if id in lagging),
+        outrun=tuple(each for each in shared.members if each in outrun),
         spread_bytes=arguments.get("spread_bytes"),
         cpu=CpuReport(
             CORE if share is None else share,

@@ -8,7 +8,8 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from kvtwist.core.cluster.groups import EACH, META, ONE
+from kvtwist.core.cluster.cluster_version import EMPTY_VOTERS_SINCE
+from kvtwist.core.cluster.groups import EACH, META, ONE, SHARED
 from kvtwist.core.controller.layout import (
     SHARE_AFTER_SECONDS,
     is_small,
@@ -17,6 +18,7 @@ from kvtwist.core.controller.layout import (
 from kvtwist.core.controller.seen import Sealed
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.ticks import TICK_SECONDS
 
@@ -36,6 +38,7 @@ class Sealing:
     :ivar is_ready: whether a seal would soon be applied here, as far as this node knows.
     :ivar lagging: if this node leads a shared log that must spread out, the followers that are
         behind, and get no copy that would change that.
+    :ivar outrun: if this node leads a shared log, the members whose copy writes have outrun.
     """
 
     def __init__(self, host: ReplicaHost, events: NodeEvents, first_layout: str) -> None:
@@ -52,6 +55,7 @@ class Sealing:
         self.sealed: Sealed | None = None
         self.is_ready = False
         self.lagging: tuple[int, ...] = ()
+        self.outrun: tuple[str, ...] = ()
 
     @property
     def is_urgent(self) -> bool:
@@ -131,9 +135,26 @@ class Sealing:
         ]
         lagging = (id for each, id in behind if not each.followers.is_copying_to(id))
         self.lagging = tuple(lagging) if is_spreading(host.topology) else ()
+        logged, self.outrun = self.outrun, self._outrun(behind)
+        for name in sorted({*self.outrun} - {*logged}):
+            _log.warn(
+                "writes have outrun the copy of the shared log for {name}, so each partition gets "
+                "a log of its own",
+                name=name,
+            )
+        if self.outrun:  # the switch waits neither for these, nor for the replica of a lost disk
+            row, excused = host.groups[SHARED], (None, *self.outrun)
+            behind = [(each, id) for each, id in behind if row.member_of(id) not in excused]
         self.is_ready = (
             host.can_switch
             and len(replicas) == len(host.groups) - 1
             and all(each.raft.leader and not each.is_installing for each in replicas)
             and not behind
         )
+
+    def _outrun(self, behind: Iterable[tuple[Replica, int]]) -> tuple[str, ...]:
+        topology = self._host.topology
+        if not topology.is_shared or topology.cluster_version < EMPTY_VOTERS_SINCE:
+            return ()
+        ids = (id for each, id in behind if each.followers.outdated_snapshots(id))
+        return tuple(filter(None, map(topology.groups[SHARED].member_of, ids)))

@@ -72,6 +72,7 @@ class Gossip(amp.Command):
     * ``sealed`` (optional): three numbers, as in `kvtwist.core.controller.seen.Sealed`.
     * ``lagging`` (optional): the replicas that do not keep up with the shared log, which the sender
       leads.
+    * ``outrun`` (optional): the members whose copy of that log was outdated when it arrived.
     * ``spread_bytes`` (optional): above so much data, the sender's ``auto`` gives up a shared log.
     * ``cpu_share``, ``wants_shares`` and ``is_starved`` (optional): as in
       `kvtwist.core.controller.starvation.CpuReport`.
@@ -96,6 +97,7 @@ class Gossip(amp.Command):
         (b"is_ready", amp.Boolean(optional=True)),
         (b"sealed", Numbers(optional=True)),
         (b"lagging", Numbers(optional=True)),
+        (b"outrun", amp.ListOf(amp.Unicode(), optional=True)),
         (b"spread_bytes", Natural(optional=True)),
         (b"cpu_share", Natural(optional=True)),
         (b"wants_shares", amp.Boolean(optional=True)),

@@ -1,13 +1,15 @@
 """A switch of the layout begins after the highest index and term that any member reports."""
 
+from dataclasses import replace
 from itertools import permutations, product
 from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.cluster.groups import SEAL, SHARED
+from kvtwist.core.cluster.groups import LEAVING, META, NEW, SEAL, SHARED, VOTER, Group, WantedReplica
+from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.controller import layout
-from kvtwist.core.controller.seen import Sealed
+from kvtwist.core.controller.seen import Sealed, Seen
 from tests.durable import DurableCluster
 
 
@@ -21,3 +23,37 @@ class DecisionTests(SynchronousTestCase):
             reports = {name: Sealed(sealed.seal, index, term) for name, index, term in rows}
             origin = layout._decided(sealed, SimpleNamespace(sealed=reports)).origin
             self.assertEqual((origin.index, origin.term), (31, 8), reports)
+
+
+class OutrunTests(SynchronousTestCase):
+    """node-1 and node-2 have reported the seal of a shared log."""
+
+    def setUp(self):
+        cluster = DurableCluster(3, partitions=2)
+        cluster.found()
+        self.first = cluster.nodes[1].cluster.topology
+
+    def decided(self, *replicas, outrun=("node-3",), version=6, reporters=("node-1", "node-2")):
+        voters = (1, "node-1", VOTER), (2, "node-2", VOTER)
+        row = Group(SHARED, SEAL, tuple(WantedReplica(*each) for each in (*voters, *replicas)), 9)
+        groups = {META: self.first.groups[META], SHARED: row}
+        sealed = replace(self.first, groups=groups, cluster_version=version)
+        reports = dict.fromkeys(reporters, Sealed(SEAL, 5, 1))
+        return layout.next_step(sealed, Seen(sealed=reports, outrun=outrun))
+
+    def test_the_outrun_member_begins_empty(self):
+        for replicas in ([(3, "node-3", VOTER)], [(3, None, LEAVING), (4, "node-3", NEW)]):
+            after = self.decided(*replicas)
+            self.assertEqual([after.is_heir(SHARED, id) for id in (9, 10, 11)], [True, True, False])
+            self.assertEqual(decode(encode(after), after.epoch), after)
+
+    def test_otherwise_all_must_report(self):
+        third = 3, "node-3", VOTER
+        for after in (
+            self.decided(third, outrun=()),
+            self.decided(third, version=5),
+            self.decided(third, reporters=["node-1"]),
+            self.decided(third, reporters=["node-1"], outrun=["node-2", "node-3"]),
+            self.decided((3, "node-4", LEAVING), (4, "node-3", NEW)),
+        ):
+            self.assertEqual((after.seal, after.origin), (SEAL, None))

@@ -45,8 +45,12 @@ class LayoutRules:
             return
         if min(origin.voters) < max(e.next_replica for e in before.groups.values() if e.id != META):
             self._wrong("replica_id_is_allocated_once", f"{origin} after {before.groups}")
+        row, holders = after.groups[SHARED], before.groups[SHARED].members
+        heirs = [name for name in holders if row.replica_of(name) not in origin.empty]
+        if 2 * len(heirs) <= len(origin.voters):
+            self._wrong("switch_is_unanimous", f"only {heirs} are heirs in {origin}")
         for number in range(after.settings.partitions):
-            for name in before.groups[SHARED].members:
+            for name in heirs:
                 self._has_sealed(Holder(name, before.member(name).identity), number, seal)
             entry, _ = self._sealed[seal, number]
             if origin.index <= entry.index or origin.term <= entry.term:

@@ -12,7 +12,8 @@ brings all later changes. It is not one of the first voters, so it cannot start 
 its group has made it a voter.
 
 **An heir** begins with the states that the replicas of the other layout have sealed
-(`kvtwist.core.controller.layout`). They stay where they are, on the disk and in memory.
+(`kvtwist.core.controller.layout`). They stay where they are, on the disk and in memory. A voter
+that a switch leaves empty begins like a new replica.
 """
 
 from __future__ import annotations
