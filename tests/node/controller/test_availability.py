@@ -291,6 +291,19 @@ class SlowLinkTests(AvailabilityCase):
         self.until(lambda: lock.check() or all(each.called for each in puts), 15, 0.1)
         self.outcome(gatherResults(puts))
 
+    def test_four_writers_lose_no_short_lock(self):
+        """Each value takes 1.4 s, so a renewal must not wait for two of them in a row."""
+        locks = []
+        for key in KEYS[1:]:
+            locks.append(self.result(self.client.lock(f"{{{key}}}lock", ttl_seconds=3).take()))
+            self.run_for(1 / 3)
+        self.cluster.network.bytes_per_second = 6 * MIB
+        value = bytes(17 * MIB // 2)
+        clients = [self.cluster.client(timeout_seconds=60) for _ in range(4)]
+        puts = [each.put(f"{{{A}}}{at}", value) for at, each in enumerate(clients)]
+        self.until(lambda: any(e.check() for e in locks) or all(e.called for e in puts), 25, 0.1)
+        self.outcome(gatherResults(puts))
+
 
 class SharedSlowLinkTests(SlowLinkTests):
     groups = "one"

@@ -6,19 +6,24 @@ of all locks beyond their TTL. A small write passes them, unless it uses a key t
 Small writes alone can keep the log long. So the waiting ones also go on in rounds: when all that
 was in the log at the last round is committed, the next `ROUND_BYTES` of them follow. That
 bounds their wait, and the log still has only so many bytes of large values, and one value more.
+
+A client's next request follows its answer, as a write follows the opening of its session. If huge
+values followed each other at once, each such step would wait for one. So the log rests between two
+of them, if other writes have waited behind the first.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from math import ceil
 
-from kvtwist.core.raft import Dropped, Raft, Reason
+from kvtwist.core.raft import Dropped, Raft, Reason, Role
 from kvtwist.core.state.commands import Logged, stored_bytes, uses_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.node.partitions.callbacks import notify
 from kvtwist.node.replication.log.proposals import dropped_error
-from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
+from kvtwist.node.replication.messaging.bulk_lane import HUGE_BYTES, LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
 """Large writes wait while the log has more uncommitted bytes. With a higher limit, a lock's renewal
@@ -32,6 +37,9 @@ WAITING_BYTES_MAX = 56 << 20
 """With the bytes in the log, this is Raft's ``uncommitted_bytes_max``. Further writes are refused.
 A higher limit needs more memory, and a lower limit refuses bursts that a log of their own would
 accept."""
+REST_PART = 0.25
+"""The rest before a huge write is this part of the time for which that write was the next in turn.
+A longer rest slows down bulk loads, and a shorter one lets fewer small writes through."""
 _REQUEST_BYTES = 256
 """A waiting write counts so much more than its values, so that deletes are bounded too. With less,
 more small writes can wait than the limit has memory for. With more, they are refused sooner."""
@@ -56,6 +64,8 @@ class LargeWrites:
         self._counts_by_key: dict[bytes, int] = {}
         self._waiting_bytes = 0
         self._round_end_index = 0  # the later entries have all passed the waiting writes
+        self._first_ticks = 0  # for how long the first waiting write has been the first
+        self._rest_end_ticks: int | None = None  # in those ticks, once its turn has come
 
     def must_wait(self, command: Logged) -> bool:
         if not self.waiting and self._has_room():
@@ -79,6 +89,11 @@ class LargeWrites:
             self._counts_by_key[key] = self._counts_by_key.get(key, 0) + 1
         self._waiting_bytes += size_bytes
 
+    def tick(self) -> None:
+        """Call it at each tick at which writes wait."""
+        self._first_ticks += 1
+        self.resume()
+
     def resume(self, has_stopped: bool = False) -> None:
         """Resume the writes that have room or a new round; all of them if the replica has stopped.
 
@@ -90,7 +105,10 @@ class LargeWrites:
             is_in_round = is_new_round and resumed_bytes <= ROUND_BYTES
             if not self.waiting or not (has_stopped or is_in_round or self._has_room()):
                 return
+            if not has_stopped and self._rests():
+                return
             keys, size_bytes, resume = self.waiting.popleft()
+            self._first_ticks, self._rest_end_ticks = 0, None
             self._waiting_bytes -= size_bytes
             for key in keys:
                 if others := self._counts_by_key.pop(key) - 1:
@@ -98,6 +116,14 @@ class LargeWrites:
             notify(resume, None)
             resumed_bytes += size_bytes
             self._round_end_index = self._raft.last_index
+
+    def _rests(self) -> bool:
+        """Whether the first write, whose turn has come, still leaves the log to small ones."""
+        if self._rest_end_ticks is None:
+            has_others = self._raft.last_index > self._round_end_index
+            part = REST_PART if has_others and self.waiting[0][1] > HUGE_BYTES else 0
+            self._rest_end_ticks = self._first_ticks + ceil(part * self._first_ticks)
+        return self._first_ticks < self._rest_end_ticks and self._raft.role is Role.LEADER
 
     def _has_room(self) -> bool:
         raft = self._raft
