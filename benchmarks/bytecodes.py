@@ -225,7 +225,10 @@ def measure(
         return per_result(counts, calls[row][1] / calls[row][2], profile_lines)
 
     # The simulator's recording asks the nodes for their status, which would double their idle work.
-    with patch("kvtwist.testing.recorder.Recorder._tick"), SimulatedCluster() as cluster:
+    with (
+        patch("kvtwist.testing.recorder.Recorder._tick"),
+        SimulatedCluster(groups="each") as cluster,
+    ):
         kv = cluster.client()
         cluster.advance(15)
         cluster.run(kv.change_map("set", "groups", layout))

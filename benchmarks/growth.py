@@ -126,7 +126,7 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> None:
     options, about = parse_options(), facts()
-    with script(), Nodes.running() as nodes:
+    with script(), Nodes.running(3, "--groups=each") as nodes:
         print("\n".join(react(measure, nodes, options)), about, sep="\n")
 
 

@@ -186,7 +186,7 @@ async def cluster(reactor: Any, count: int) -> AsyncIterator[Members]:
     replicas. That makes the processor times comparable."""
     progress(f"{count} members start")
     partitions = 1 << max(2, (count - 1).bit_length())
-    with Nodes.running(count, f"--partitions={partitions}") as nodes:
+    with Nodes.running(count, f"--partitions={partitions}", "--groups=each") as nodes:
         members = Members(reactor, nodes)
         try:
             await members.settle()

@@ -202,7 +202,7 @@ def _row(title: str, gaps: list[float]) -> str:
 
 def main() -> None:
     options, about = parse_options(), facts()
-    with script(), Nodes.running() as nodes:
+    with script(), Nodes.running(3, "--groups=each") as nodes:
         react(measure, nodes, options)
     print(about)
 

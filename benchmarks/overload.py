@@ -188,7 +188,7 @@ def main() -> None:
     has_crowd = "crowd" in options.only
     about = facts("go", "etcd") if has_crowd and not options.no_etcd else facts()
     if CASES.keys() & options.only:
-        with script(), Nodes.running() as nodes:
+        with script(), Nodes.running(3, "--groups=each") as nodes:
             print(*react(measure, nodes, options), sep="\n")
     if has_crowd:
         with script():

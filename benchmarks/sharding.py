@@ -354,7 +354,10 @@ async def time_clusters(
     title, found = f"{clusters} x {size} real nodes", {}
     with ExitStack() as stack:
         partitions = f"--partitions={partitions_for(size, options)}"
-        started = [stack.enter_context(Nodes.running(size, partitions)) for _ in range(clusters)]
+        started = [
+            stack.enter_context(Nodes.running(size, partitions, "--groups=each"))
+            for _ in range(clusters)
+        ]
         loads = {Workload(reactor, each.addresses, options): each.node_pids for each in started}
         await concurrently(load.prepare() for load in loads)
         for row in options.rows:

@@ -356,11 +356,11 @@ def main() -> None:
         parser.error("--clients must be positive")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    flags = ["--groups=one"] * (options.groups == "one")
-    if flags and options.engine:
+    flags, is_shared = [f"--groups={options.groups}"], options.groups == "one"
+    if is_shared and options.engine:
         parser.error("gateways have no --groups")
     with script(), Nodes.running(0, *flags, commit=options.commit, engine=options.engine) as nodes:
-        if flags:
+        if is_shared:
             load = nodes.load(keys=1)
             load.ask("shared")  # it waits for the layout
             load.answer(60)

@@ -65,6 +65,7 @@ class MemoryCluster:
             "partitions": self.settings.partitions,
             "replicas": self.settings.replicas,
             "memory": not self.settings.durable,
+            "groups": "each",  # ``None`` gives the default
             "limits": self.limits,
             "cert": self.certificates and self.certificates.node(f"node-{number}"),
             "insecure": self.certificates is None,

@@ -38,7 +38,7 @@ class LateWriteTests(SynchronousTestCase):
         return {self.balance(seed, write, then) for seed in range(6)}
 
     def balance(self, seed, write, then):
-        with SimulatedCluster(nodes=3, seed=seed) as cluster:
+        with SimulatedCluster(nodes=3, seed=seed, groups="each") as cluster:
             # The reader has its own machine, which the cut does not reach.
             later = Client(
                 cluster._network.boot("127.0.1.2"), cluster.addresses, random=Random(seed).random

@@ -58,7 +58,7 @@ class LimitTests(SynchronousTestCase):
 
     def test_the_size_of_a_job(self):
         alone, together = stated("Size of a job's value"), stated("The same, if you commit")
-        with SimulatedCluster() as cluster:
+        with SimulatedCluster(groups="each") as cluster:
             jobs = cluster.client(timeout_seconds=30).queue("mail")
             cluster.run(jobs.put(bytes(alone)))
             cluster.run(jobs.put(bytes(together - 1000), Put("order", "")))

@@ -35,7 +35,8 @@ class Nodes(Processes):
         has_tls: bool,
         tree: Path | None = None,
     ) -> None:
-        super().__init__(count)
+        # Earlier commits had another default, and both sides of a comparison need one layout.
+        super().__init__(count, groups=None if "--memory" in options else "auto")
         self.options = options
         self._has_tls = has_tls
         self._generators = ExitStack()
@@ -71,6 +72,9 @@ class Nodes(Processes):
             if engine:
                 nodes.database = start_database(nodes, engine)
             nodes.found()
+            others = "--groups", "--memory", "--replicas", "--partitions"
+            if count <= 3 and not engine and not any(each.startswith(others) for each in options):
+                nodes.nodes[1].wait_for("share one Raft log")
             try:
                 yield nodes
             except Exception as error:

@@ -5,8 +5,6 @@ x-options: &options
   KVNODE_HTTP: 0.0.0.0:8101
   KVNODE_PEERS: node-1:8001,node-2:8001,node-3:8001
   KVNODE_JOIN: # from .env, after the bootstrap
-  KVNODE_GROUPS: auto # only for the bootstrap
-  KVNODE_SHARED_LOG_BYTES_MAX: 1GiB
   KVNODE_CERT: /run/secrets/node.pem
   KVNODE_DATA_DIR: /var/lib/kvtwist
 

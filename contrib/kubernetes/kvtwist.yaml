@@ -85,8 +85,6 @@ spec:
               value: kvtwist-0.$(DOMAIN):8001,kvtwist-1.$(DOMAIN):8001,kvtwist-2.$(DOMAIN):8001
             # - { name: KVNODE_JOIN, value: "kvtwist-0.$(DOMAIN):8001" } # after the bootstrap
             - { name: KVNODE_BOOTSTRAP_WAIT, value: 1m } # longer than cluster DNS caches a name
-            - { name: KVNODE_GROUPS, value: auto } # only for the bootstrap
-            - { name: KVNODE_SHARED_LOG_BYTES_MAX, value: 1GiB }
             - { name: KVNODE_CERT, value: "/etc/kvtwist/$(POD).pem" }
             - { name: KVNODE_DATA_DIR, value: /var/lib/kvtwist }
             - { name: KVNODE_LOG, value: json }

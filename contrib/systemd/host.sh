@@ -302,8 +302,6 @@ peers = ['${1//,/:8001\', \'}:8001']
 http = '0.0.0.0:8101'
 cert = 'node.pem'
 data-dir = '/var/lib/kvtwist/data'
-groups = 'auto'
-shared-log-bytes-max = '1GiB'
 END
     mv $config.new $config
 }

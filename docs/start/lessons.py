@@ -273,7 +273,7 @@ def main(folder: Path) -> None:
     """Write one page for each lesson into *folder*."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, lesson in LESSONS.items():
-        with SimulatedCluster(nodes=NODES.get(name, 3), seed=42) as cluster:
+        with SimulatedCluster(nodes=NODES.get(name, 3), seed=42, groups="each") as cluster:
             cluster.advance(1)
             lesson(cluster)
             cluster.record(folder / f"{name}.html", lesson.__doc__ or "")

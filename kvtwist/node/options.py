@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
 from kvtwist.core.cluster.cluster_version import FLOOR_VERSION
-from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import (
     PARTITIONS_DEFAULT,
     REPLICAS_DEFAULT,
@@ -188,10 +187,10 @@ PARAMETERS: Final[list[list[Any]]] = [
     [
         "groups",
         None,
-        EACH,
+        None,
         "The layout of a new cluster: 'each' for a Raft log per partition, 'one' for a shared "
         "log, or 'auto' for a shared log while the cluster is small. Later, use kvcli cluster set "
-        "groups.",
+        "groups. [default: auto]",
         str,
     ],
     [

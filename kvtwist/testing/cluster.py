@@ -16,9 +16,11 @@ from twisted.python.failure import Failure
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.groups import AUTO
 from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.ring import partition_of
+from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.service import NodeConfig
 from kvtwist.testing.clock import Clock
 from kvtwist.testing.disk import DiskQuality
@@ -68,21 +70,24 @@ class SimulatedCluster:
 
     :param nodes: the number of nodes. They are named ``node-1``, ``node-2`` and so on.
     :param seed: the seed of all random decisions.
+    :param groups: the layout, as in a node's ``--groups``. With ``"each"``, every partition has a
+        leader of its own. By default, up to three nodes share one log, as real ones do.
     :ivar reactor: for programs that set timers or make connections of their own. It has only
         ``callLater``, ``seconds``, ``connectTCP`` and ``listenTCP``.
     :ivar addresses: of all nodes, for programs that make their own `Client`.
     """
 
-    def __init__(self, nodes: int = 3, seed: int = 42) -> None:
+    def __init__(self, nodes: int = 3, seed: int = 42, *, groups: str = AUTO) -> None:
         if nodes < 1:
             raise ValueError(f"a cluster of {nodes} nodes cannot work: use at least 1")
+        configs = _configs(nodes, groups)
         self._uncollected = uncollected()
         self._uncollected.__enter__()
         self._is_open = True
         self._is_running = False
         self._network = Network(Random(f"network {seed}"), NetworkQuality())
         self._client_random = Random(f"client {seed}")
-        self._machines = _machines(nodes, seed, self._network)
+        self._machines = _machines(configs, seed, self._network)
         self.addresses = [str(each.address) for each in self._machines.values()]
         self.reactor: Host = self._network.boot(CLIENT_IP)
         for machine in self._machines.values():
@@ -256,9 +261,11 @@ class SimulatedCluster:
         return found
 
     def _is_ready(self) -> bool:
-        return all(machine.node.cluster.topology for machine in self._machines.values()) and all(
-            self._leader(partition) for partition in range(PARTITIONS_DEFAULT)
-        )
+        nodes = [machine.node for machine in self._machines.values()]
+        return all(
+            each.cluster.topology and each._parts.assembly.reports.trouble() != AWAITS_LAYOUT
+            for each in nodes
+        ) and all(self._leader(partition) for partition in range(PARTITIONS_DEFAULT))
 
     def _leader(self, partition: int) -> Machine | None:
         """The leader that a majority of the replicas follows. A node that was cut off may still
@@ -285,12 +292,15 @@ class SimulatedCluster:
         )
 
 
-def _machines(nodes: int, seed: int, network: Network) -> dict[str, Machine]:
+def _configs(nodes: int, groups: str) -> list[NodeConfig]:
     founders = tuple(Address(f"127.0.0.{number}", PORT) for number in range(1, nodes + 1))
-    configs = [
-        NodeConfig(name=f"node-{number}", listen=address, founders=founders)
+    return [
+        NodeConfig(name=f"node-{number}", listen=address, founders=founders, groups=groups)
         for number, address in enumerate(founders, start=1)
     ]
+
+
+def _machines(configs: list[NodeConfig], seed: int, network: Network) -> dict[str, Machine]:
     return {
         config.name: Machine(config, network, Random(f"{config.name} {seed}"), DiskQuality())
         for config in configs

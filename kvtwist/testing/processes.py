@@ -188,9 +188,13 @@ class Processes:
     """A directory, and nodes that are started in it as in the documents.
 
     :param directory: one that the caller removes. The default is a temporary one.
+    :param groups: the layout, unless `options` name one; ``None`` for the default of a node.
     """
 
-    def __init__(self, nodes: int = 3, directory: str | None = None) -> None:
+    def __init__(
+        self, nodes: int = 3, directory: str | None = None, groups: str | None = "each"
+    ) -> None:
+        self._layout = (f"--groups={groups}",) if groups else ()
         self._temporary = contextlib.ExitStack()
         self.directory = Path(
             directory
@@ -211,7 +215,9 @@ class Processes:
     def command(self, number: int) -> tuple[str, ...]:
         """Return the command line of node-*number*."""
         address = f":{self.ports[number - 1]}"
-        return node_command(f"node-{number}", address, *self.options, f"--peers={self.peers}")
+        is_named = any(each.startswith("--groups") for each in self.options)
+        options = self.options if is_named else (*self._layout, *self.options)
+        return node_command(f"node-{number}", address, *options, f"--peers={self.peers}")
 
     def start(self, number: int) -> Program:
         """Start node-*number*."""

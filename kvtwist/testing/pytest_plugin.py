@@ -80,7 +80,9 @@ class RealCluster:
     def _start(self, *numbers: int) -> None:
         nodes = self._processes.nodes
         dead = [number for number in numbers if nodes[number].status is not None]
-        start_nodes(self._processes, dead, "is back in cluster", self._start_seconds, _START_OPTION)
+        start_nodes(
+            self._processes, dead, ["is back in cluster"], self._start_seconds, _START_OPTION
+        )
 
     def _number(self, name: str) -> int:
         for number in self._processes.nodes:

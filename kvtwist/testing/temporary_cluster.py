@@ -33,12 +33,13 @@ _OUTSIDE_PREFIX: Final = "test-0:"
 
 
 def start_nodes(
-    processes: Processes, numbers: Iterable[int], line: str, seconds: float, option: str
+    processes: Processes, numbers: Iterable[int], lines: Iterable[str], seconds: float, option: str
 ) -> None:
-    """Wait until each node logs *line*. The error names the *option* that sets *seconds*."""
+    """Wait until each node logs all *lines*. The error names the *option* that sets *seconds*."""
     for node in [processes.start(number) for number in numbers]:
         try:
-            node.wait_for(line, seconds)
+            for line in lines:
+                node.wait_for(line, seconds)
         except AssertionError as error:
             if node.status is not None:
                 raise
@@ -119,10 +120,11 @@ class TemporaryCluster:
         """:raises AssertionError: if a node does not start."""
         _finished_runs.close()  # a program can call `pytest.main` many times
         # A `TemporaryDirectory` would remove itself in an exit handler, which is too early.
-        processes = Processes(self._nodes, directory=tempfile.mkdtemp(prefix="kvtwist-test-"))
+        processes = Processes(self._nodes, tempfile.mkdtemp(prefix="kvtwist-test-"), groups=None)
         self._cleanups.callback(_stop_at_exit, processes)
-        line = f"the cluster version is {CLUSTER_VERSION} now"  # it could not rise after a `kill`
-        start_nodes(processes, range(1, self._nodes + 1), line, *self._start)
+        # After a `kill`, the version could not rise, and the layout could not be switched.
+        lines = f"the cluster version is {CLUSTER_VERSION} now", "the new cluster accepts writes"
+        start_nodes(processes, range(1, self._nodes + 1), lines, *self._start)
         return processes
 
     def redirect_until_exit(self) -> None:

@@ -58,7 +58,8 @@ class Cluster:
         self._processes = Processes(nodes)
         self.directory = self._processes.directory
         self._network = network
-        self._options = options
+        is_named = any(each.startswith("--groups") for each in options)
+        self._options = options if is_named else ("--groups=each", *options)
         self._twistd, self._kvcli = twistd, kvcli
         self._has_certificates = False
         self.peers = [

@@ -360,7 +360,7 @@ class LimitTests(DurableCase):
 class CutTests(SynchronousTestCase):
     def test_a_deleted_login_stays_deleted(self):
         for seed in range(3):
-            with SimulatedCluster(nodes=3, seed=seed) as cluster:
+            with SimulatedCluster(nodes=3, seed=seed, groups="each") as cluster:
                 client = cluster.client()
                 cluster.run(client.put("login", "first"))
                 cluster.cut("client")

@@ -14,7 +14,7 @@ from kvtwist.testing import SimulatedCluster
 
 class ClusterCase(SynchronousTestCase):
     def setUp(self):
-        self.cluster = self.enterContext(SimulatedCluster())
+        self.cluster = self.enterContext(SimulatedCluster(groups="each"))
         self.kv, self.result = self.cluster.client(), self.cluster.run
 
 

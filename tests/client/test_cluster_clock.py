@@ -150,7 +150,7 @@ class GatewayTests(Case):
 
 class SimulatedClusterTests(SynchronousTestCase):
     def test_clock_runs_on_while_the_node_is_down(self):
-        cluster = self.enterContext(SimulatedCluster(1))
+        cluster = self.enterContext(SimulatedCluster(1, groups="each"))
         context, node = cluster.client()._kv, cluster.node("node-1")
 
         def offset():

@@ -37,7 +37,7 @@ class Lines(logging.Handler):
 
 class ChangeTests(SynchronousTestCase):
     def setUp(self):
-        self.lines, self.cluster = Lines(self), SimulatedCluster(nodes=1)
+        self.lines, self.cluster = Lines(self), SimulatedCluster(nodes=1, groups="each")
         self.addCleanup(self.cluster.close)
         self.kv, self.wait = self.cluster.client(timeout_seconds=1), self.cluster.run
         self.kv._kv.links.log = StandardLog()

@@ -38,7 +38,7 @@ class FaultTests(SynchronousTestCase):
     def test_seeds(self):
         errors = set()
         for seed in range(3):
-            with SimulatedCluster(seed=seed) as cluster:
+            with SimulatedCluster(seed=seed, groups="each") as cluster:
                 errors |= self.run_seed(cluster, seed)
         for kind in (Compacted, Unavailable):
             self.assertTrue(any(issubclass(each, kind) for each in errors), kind)

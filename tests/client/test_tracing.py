@@ -48,7 +48,7 @@ class Case(SynchronousTestCase):
     nodes = 1
 
     def setUp(self):
-        self.cluster, self.reports = SimulatedCluster(nodes=self.nodes), []
+        self.cluster, self.reports = SimulatedCluster(nodes=self.nodes, groups="each"), []
         self.addCleanup(self.cluster.close)
         self.cluster.advance(5)  # until the cluster version allows transactions
         self.kv, self.wait = self.cluster.client(on_call=self.reports.append), self.cluster.run

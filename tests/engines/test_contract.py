@@ -19,7 +19,7 @@ class DiskTests(Contract, SynchronousTestCase):
     """A cluster with disks."""
 
     def run_test(self, test: Test) -> None:
-        with SimulatedCluster(nodes=3) as cluster:
+        with SimulatedCluster(nodes=3, groups="each") as cluster:
             cluster.run(test(_place(cluster.reactor, cluster.client(), cluster.client())))
 
 

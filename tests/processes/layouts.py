@@ -1,4 +1,4 @@
-"""Waits until real nodes have their layout, which a new cluster takes only after some seconds."""
+"""Waits until real nodes have their layout."""
 
 from time import monotonic, sleep
 

@@ -74,7 +74,7 @@ class ProxyTestCase(SynchronousTestCase):
     seed = 1
 
     def setUp(self):
-        self.cluster = SimulatedCluster(self.nodes, self.seed)
+        self.cluster = SimulatedCluster(self.nodes, self.seed, groups="each")
         self.addCleanup(self.cluster.close)
         self.cluster.advance(2)  # for cluster version 3
         self.kv = self.cluster.client()

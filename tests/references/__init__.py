@@ -141,7 +141,7 @@ def cluster_settings():
             BY_HAND,
         )
     )
-    rows.append((code("groups"), code("each"), code("each", "one", "auto"), BY_HAND))
+    rows.append((code("groups"), code("auto"), code("each", "one", "auto"), BY_HAND))
     return ("name", "default", "range", "meaning"), rows
 
 

@@ -58,7 +58,7 @@ class Run(test_proxies.Run):
 
 class HttpProxyTests(HistoryCase):
     def banks_of(self, seed):
-        with SimulatedCluster(3, seed) as cluster:
+        with SimulatedCluster(3, seed, groups="each") as cluster:
             run = Run(cluster, seed)
             cluster.run(run.work())
         return run.banks

@@ -112,7 +112,7 @@ class ProxyTests(HistoryCase):
     actions, faults = ACTIONS, ()
 
     def banks_of(self, seed):
-        with SimulatedCluster(3, seed) as cluster:
+        with SimulatedCluster(3, seed, groups="each") as cluster:
             run = Run(cluster, seed, self.actions, self.faults or FAULTS[seed % 2 :: 2])
             cluster.run(run.work())
         return run.banks

@@ -77,7 +77,7 @@ class RecorderTests(SynchronousTestCase):
         """From the moment of a failure on, the summary says that some partitions cannot be used,
         although the nodes notice it half a second later. It blames no node that works."""
         path = Path(self.mktemp())
-        with SimulatedCluster(seed=42) as cluster:
+        with SimulatedCluster(seed=42, groups="each") as cluster:
             cluster.advance(3)
             cluster.node("node-3").freeze()
             cluster.advance(3)

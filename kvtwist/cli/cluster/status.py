@@ -27,6 +27,7 @@ from kvtwist.core.status.health import (
     by_replica_problem,
     by_trouble,
 )
+from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.core.status.links import unconnected
 from kvtwist.core.status.low_disks import low_disks
 from kvtwist.core.status.slow_members import has_slow_disk
@@ -117,8 +118,8 @@ def _missing(survey: ClusterStatus) -> str:
         return f"each partition gets {copies} replicas when the new members are active"
     joining = {each.name for each in known.members if each.state == JOINING}
     for name, answer in survey.by_name().items():
-        if name in joining and answer.get("not_ready"):
-            return str(answer["not_ready"])
+        if (why := answer.get("not_ready")) and (name in joining or why == AWAITS_LAYOUT):
+            return str(why)
     return ""
 
 

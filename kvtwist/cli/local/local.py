@@ -23,6 +23,7 @@ from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.status.health import by_trouble
+from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.storage.installed import check_rocksdict
@@ -204,6 +205,8 @@ class LocalCluster:
                 return f"{address}: {answer}"
             if not answer["cluster_id"]:
                 return f"{answer['name']} waits for {', '.join(answer['waiting_for'])}"
+            if answer.get("not_ready") == AWAITS_LAYOUT:
+                return AWAITS_LAYOUT
         assert survey.partition_map is not None
         await survey.ask_replicas(survey.partition_map.members, 0, None)
         verdicts = survey.verdicts(range(survey.partition_map.settings.partitions))

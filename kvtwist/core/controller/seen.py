@@ -41,7 +41,8 @@ class Seen:
         it is stopping.
     :ivar supports: what each member says of its cluster version; ``None`` without a connection.
     :ivar is_new: whether the controller has bootstrapped the cluster in the last seconds.
-    :ivar first_layout: its ``--groups``, if the cluster is still as it was bootstrapped.
+    :ivar first_layout: its ``--groups`` or the default, if the cluster has named no layout yet.
+    :ivar awaits_layout: whether the new cluster accepts no write until it shares a log.
     :ivar outrun: the members whose copy of the shared log was outdated when it arrived.
     :ivar ready: the members that would soon apply a seal (`kvtwist.core.controller.layout`).
     :ivar sealed: the last report of each member.
@@ -63,6 +64,7 @@ class Seen:
     supports: Mapping[str, Support | None] = field(default_factory=dict)
     is_new: bool = False
     first_layout: str = ""
+    awaits_layout: bool = False
     outrun: Collection[str] = ()
     ready: Collection[str] = ()
     sealed: Mapping[str, Sealed] = field(default_factory=dict)

@@ -24,8 +24,6 @@ from kvtwist.node.ticks import TICK_SECONDS
 
 HURRY_TICKS: Final = 20
 """The node looks at its groups at each tick for so long after a seal, which may be cancelled."""
-FIRST_LAYOUT_TICKS: Final = round(30 / TICK_SECONDS)
-"""By then a new cluster has taken the ``--groups`` of its controller."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -33,7 +31,6 @@ _log = Logger(namespace="kvtwist.node")
 class Sealing:
     """Follows the map of the *host*.
 
-    :param first_layout: this node's ``--groups``.
     :ivar sealed: the report for its seal.
     :ivar is_ready: whether a seal would soon be applied here, as far as this node knows.
     :ivar lagging: if this node leads a shared log that must spread out, the followers that are
@@ -41,8 +38,7 @@ class Sealing:
     :ivar outrun: if this node leads a shared log, the members whose copy writes have outrun.
     """
 
-    def __init__(self, host: ReplicaHost, events: NodeEvents, first_layout: str) -> None:
-        self._first_layout = first_layout
+    def __init__(self, host: ReplicaHost, events: NodeEvents) -> None:
         self._layout: str | None = None
         self._host = host
         self._events = events
@@ -75,18 +71,17 @@ class Sealing:
     def small_seconds(self) -> float | None:
         return None if self._small_tick is None else self._since(self._small_tick)
 
+    @property
+    def is_large(self) -> bool:
+        """Whether the last `look` has found too much for one log."""
+        return bool(self._layout) and self._small_tick is None
+
     def _since(self, tick: int) -> float:
         return (self._tick - tick) * TICK_SECONDS
 
     def tick(self) -> None:
         self._tick += 1
         topology = self._host.topology
-        if self._tick == FIRST_LAYOUT_TICKS and self._first_layout != EACH and not topology.layout:
-            _log.warn(
-                "--groups={wanted} is ignored: the cluster was bootstrapped without it, and kvcli "
-                "cluster set groups changes that",
-                wanted=self._first_layout,
-            )
         seal, was_shared, self._is_shared = topology.seal, self._is_shared, topology.is_shared
         has_switched = was_shared is not None and was_shared != topology.is_shared
         if has_switched or (self._seal and seal != self._seal):

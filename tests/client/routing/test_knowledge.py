@@ -18,7 +18,7 @@ class Case(SynchronousTestCase):
     nodes = 3
 
     def setUp(self):
-        self.cluster = self.enterContext(SimulatedCluster(self.nodes, 1))
+        self.cluster = self.enterContext(SimulatedCluster(self.nodes, 1, groups="each"))
         self.cluster.advance(2.0)
         self.kv, self.result = self.cluster.client(), self.cluster.run
         self.known = self.result(self.kv.topology())

@@ -89,7 +89,7 @@ class Trial:
 
 def run_table(case, seed, strike, nodes, down):
     """Return the seconds that each cell has taken after the fault. No call may fail."""
-    with SimulatedCluster(nodes, seed) as cluster:
+    with SimulatedCluster(nodes, seed, groups="each") as cluster:
         cluster.advance(2.0)
         filler, random, now = cluster.client(), Random(seed), cluster.reactor.seconds
         known = cluster.run(filler.topology())

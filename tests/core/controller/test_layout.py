@@ -6,7 +6,16 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.cluster.groups import LEAVING, META, NEW, SEAL, SHARED, VOTER, Group, WantedReplica
+from kvtwist.core.cluster.groups import (
+    LEAVING,
+    META,
+    NEW,
+    SEAL,
+    SHARED,
+    VOTER,
+    Group,
+    WantedReplica,
+)
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.controller import layout
 from kvtwist.core.controller.seen import Sealed, Seen

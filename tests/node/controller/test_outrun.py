@@ -100,7 +100,9 @@ class SharedTests(OutrunCase):
     def test_status_while_the_switch_waits(self):
         lost = self.map.groups[SHARED].replica_of("node-3")
         self.replace()
-        self.until(lambda: self.map.groups[SHARED].replica_of("node-3") not in (None, lost), step=0.1)
+        self.until(
+            lambda: self.map.groups[SHARED].replica_of("node-3") not in (None, lost), step=0.1
+        )
         self.result(self.client.change_map("pause"))
         note = "writes have outrun a snapshot of partitions 0 to 3 for node-3"
         self.run_for(3)

@@ -119,7 +119,7 @@ class Run:
 class RandomScanTests(SynchronousTestCase):
     def play(self, seed, steps=3):
         shorten_logs(self, 8)  # a node that returns needs snapshots
-        with SimulatedCluster(seed=seed) as cluster:
+        with SimulatedCluster(seed=seed, groups="each") as cluster:
             run = Run(self, cluster, seed)
             for _ in range(2):
                 for kind in run.random.sample(("cut", "freeze", "crash"), 3):

@@ -22,7 +22,7 @@ class Case(SynchronousTestCase):
     size = 3
 
     def setUp(self):
-        self.cluster = SimulatedCluster(self.size)
+        self.cluster = SimulatedCluster(self.size, groups="each")
         self.addCleanup(self.cluster.close)
         self.cluster.advance(3)
         self.kv, self.entries, submit = self.cluster.client(), Counter(), Partition.submit_write

@@ -23,7 +23,7 @@ HOME, OTHER = (partition_of(key, 16) for key in (b"a", b"b"))
 
 class TransactionCase(SynchronousTestCase):
     def setUp(self):
-        self.cluster = SimulatedCluster()
+        self.cluster = SimulatedCluster(groups="each")
         self.addCleanup(self.cluster.close)
         self.finish, self.client = self.cluster.run, self.cluster.client()
         self.finish(self.client.transaction(Put("a", "10"), Put("b", "0")))

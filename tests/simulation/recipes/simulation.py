@@ -259,6 +259,7 @@ class Simulation(Scenario):
             listen=ADDRESSES[number],
             founders=ADDRESSES,
             partitions=PARTITIONS,
+            groups="each",
         )
         random = Random(self.random.random())
         return Machine(config, self.network, random, DiskQuality(), self.clock_rate())
