@@ -117,9 +117,9 @@ def heirs_reuse_ids(patch: Patch) -> None:
     """An heir gets the id of an earlier replica, whose messages may still be under way."""
 
     def made(before: Any) -> Any:
-        def _switched(topology: Any, index: int, term: int) -> Any:
+        def _switched(topology: Any, *rest: Any) -> Any:
             rows = (replace(e, next_replica=e.next_replica - 1) for e in layout._rows(topology))
-            return before(topology.with_groups(*rows), index, term)
+            return before(topology.with_groups(*rows), *rest)
 
         return _switched
 
@@ -144,13 +144,15 @@ def map_in_its_own_batch(patch: Patch) -> None:
 @mutant
 def heirs_begin_at_index_1(patch: Patch) -> None:
     """New sessions get the ids of old ones."""
-    patch.replace(layout, "_switched", lambda before: lambda at, _, term: before(at, 1, term))
+    patch.replace(layout, "_switched", lambda before: lambda at, _, *rest: before(at, 1, *rest))
 
 
 @mutant
 def heirs_begin_in_term_1(patch: Patch) -> None:
     """New transactions get the ids of old ones."""
-    patch.replace(layout, "_switched", lambda before: lambda at, index, _: before(at, index, 1))
+    patch.replace(
+        layout, "_switched", lambda before: lambda at, index, _, empty: before(at, index, 1, empty)
+    )
 
 
 @mutant
