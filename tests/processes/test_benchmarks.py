@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -42,6 +43,12 @@ class BenchmarkTests(SynchronousTestCase):
     def test_nodes_count_log_entries(self) -> None:
         row = r"\nincrement-2 +2 +\S+ +\S+ +\S+ +\d\.\d\d +\d+/\d+ +0  other key: p50"
         self.assertRegex(self.output_of(INCREMENTS), row)
+
+    def test_gaps_are_sorted_by_their_ratio(self) -> None:
+        command = "gaps.py --rounds 1 --seconds 0.05 cache.get.100.B kvredis.mget"
+        output = self.output_of(command, "" if shutil.which("redis-server") else "needs Redis")
+        ratios = [float(each) for each in re.findall(r" redis +([\d.]+) ", output)]
+        self.assertEqual((len(ratios), ratios), (2, sorted(ratios, reverse=True)))
 
     def test_gateways_have_no_log_entries(self) -> None:
         row = r"\nincrement-2 +2 +\S+ +\S+ +\S+ +- +\d+/\d+ +0  other key: p50"
