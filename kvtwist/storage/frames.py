@@ -15,7 +15,7 @@ from zlib import crc32
 
 from kvtwist.errors import StoreDamaged
 
-_FORMAT: Final = 1
+FRAME_FORMAT: Final = 1
 _HEAD: Final = struct.Struct(">BII")
 HEAD_BYTES: Final = _HEAD.size
 _checksum: Final = crc32  # faster: compiled code looks up imported names at each use
@@ -24,7 +24,7 @@ PAYLOAD_BYTES_MAX: Final = (1 << 32) - 1
 
 def encode_frame(key: bytes, payload: bytes) -> bytes:
     """Return *payload* in a frame. It can only be read under the same *key*."""
-    return _HEAD.pack(_FORMAT, _checksum(payload, _checksum(key)), len(payload)) + payload
+    return _HEAD.pack(FRAME_FORMAT, _checksum(payload, _checksum(key)), len(payload)) + payload
 
 
 def decode_frame(key: bytes, frame: bytes) -> bytes:
@@ -36,7 +36,11 @@ def decode_frame(key: bytes, frame: bytes) -> bytes:
         raise StoreDamaged(f"the record {_shown(key)} is cut off: the disk has damaged it")
     form, checksum, length = _HEAD.unpack_from(frame)
     payload = frame[HEAD_BYTES:]
-    if form != _FORMAT or length != len(payload) or checksum != _checksum(payload, _checksum(key)):
+    if (
+        form != FRAME_FORMAT
+        or length != len(payload)
+        or checksum != _checksum(payload, _checksum(key))
+    ):
         raise StoreDamaged(
             f"the record {_shown(key)} has a wrong checksum: the disk has damaged it"
         )

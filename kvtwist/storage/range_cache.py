@@ -91,7 +91,7 @@ class RangeCache:
 
     def page(self, wanted: ScanRange, log_time_ms: int, revision: int) -> ScanPage | None:
         """Return the first page of *wanted*, or ``None`` if its range is not cached."""
-        start, end, records_max, bytes_max, reverse, separator, _, _ = wanted
+        start, end, records_max, bytes_max, reverse, separator, _, _, _ = wanted
         cached = self._ranges.get(start) or self._range_of(start)
         if end is None:
             end = _NO_END
@@ -111,7 +111,7 @@ class RangeCache:
         """Cache the range of *wanted* if *page* has all of it, and it is small. It replaces the
         ranges that it overlaps, unless one of them contains it. Returns whether it was added."""
         start, end = wanted.start, _NO_END if wanted.end is None else wanted.end
-        if page.next_key is not None or wanted.separator or start >= end:
+        if page.next_key is not None or page.unlisted or wanted.separator or start >= end:
             return False
         new = CachedRange(start, end, page)
         size_bytes = new.size_bytes()

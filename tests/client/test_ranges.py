@@ -1,11 +1,30 @@
 """`count` and `delete_prefix`."""
 
+from unittest import mock
+
 from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import Forbidden, ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
 from kvtwist.kv import ranges
+from kvtwist.node.requests import scans
+from kvtwist.storage import records
 from tests.cluster import MemoryCluster
+from tests.durable import DurableCase
+
+
+class LargeCountTests(DurableCase):
+    partitions = 1
+
+    def test_it_decodes_few_records_and_leaves_out_expired_ones(self):
+        self.patch(scans, "RECORDS_MAX", 10)
+        self.result(self.client.put_many({f"a/{at:03}": "" for at in range(100)}))
+        self.result(self.client.put_many({f"a/{at:03}+": "" for at in range(20)}, ttl_seconds=5))
+        with mock.patch.object(records, "decode_record", wraps=records.decode_record) as decode:
+            self.assertEqual(self.result(self.client.count("a/")), 120)
+        self.assertLess(decode.call_count, 5)
+        self.cluster.run(5.0)
+        self.assertEqual(self.result(self.client.count("a/")), 100)
 
 
 class RangeTests(SynchronousTestCase):

@@ -30,7 +30,7 @@ SMALL_FACTORS = {
         sorted_map:_merge state:__call__ window:wait""",
     "at most 4,096 partitions, and constants up to 1 MiB": """
         compaction:_exceeds compaction:_find_cut compaction:_is_large compaction:compact
-        regrouping:add""",
+        records:count_page regrouping:add""",
     "ticks": "raft:excuse raft:expect_syncs_of raft:suspect",
     "a client's limits are at most 256 MiB, and so are a node's unless its options raise them": """
         boxes:for_values_of calls:__init__ calls:_waits_as_large record_cache:put room:admits""",

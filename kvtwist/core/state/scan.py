@@ -47,6 +47,7 @@ class ScanRange(NamedTuple):
     :ivar separator: its first place after *depth* bytes of a key ends the name of a folder.
     :ivar passes_locks: the page lists locked keys, instead of ending before the first. Not with
         *reverse* or *separator*.
+    :ivar counts: only the number of the records matters, so the page may leave some `unlisted`.
     """
 
     start: bytes = b""
@@ -57,6 +58,7 @@ class ScanRange(NamedTuple):
     separator: bytes = b""
     depth: int = 0
     passes_locks: bool = False
+    counts: bool = False
 
     def contains(self, key: bytes) -> bool:
         return self.start <= key and (self.end is None or key < self.end)
@@ -106,6 +108,8 @@ class ScanPage(NamedTuple):
         that it has locked: nobody can add them.
     :ivar data_bytes: the size of the keys and values.
     :ivar has_ttls: false only if none of the records expires.
+    :ivar unlisted: so many more records are in the page's range. None of them expires before all of
+        *records*. Such a page has no locked key.
     """
 
     records: list[tuple[bytes, RecordTuple]]
@@ -115,6 +119,7 @@ class ScanPage(NamedTuple):
     locked: Sequence[bytes] = ()
     data_bytes: int = 0
     has_ttls: bool = True
+    unlisted: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether one of its records has expired since, at log time *now_ms*."""

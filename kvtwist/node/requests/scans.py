@@ -119,10 +119,10 @@ class Scans:
                 answer.receive(Failure(error), at)
 
     async def _count(self, number: int, wanted: ScanRange, end_seconds: float) -> Page:
-        count = 0
+        count, wanted = 0, wanted._replace(counts=True)
         while True:
             page = await self._read(number, wanted)
-            count += len(page.records)
+            count += len(page.records) + page.unlisted
             if page.next_key is None or self._router.is_expired(end_seconds):
                 return Page(next_key=page.next_key, note=count)
             wanted = wanted.from_bound(page.next_key)

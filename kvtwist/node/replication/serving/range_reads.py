@@ -257,7 +257,7 @@ class PageReader:
 
     def _count(self, results: _Results) -> int:
         pages = [page for each in results if not isinstance(each, Failure) for page in each]
-        count = sum(len(page.records) for page in pages)
+        count = sum(len(page.records) + page.unlisted for page in pages)
         if pages:
             # A moving average. With a smaller divisor, one odd page would sway admission; with a
             # larger one, the estimate would follow a change of the scans later.
