@@ -13,6 +13,7 @@ of its own in each process, also after a fork.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from typing import Any, Self, TypeAlias, cast
 
@@ -62,7 +63,7 @@ from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.transaction_types import BlockingTransaction
 from kvtwist.errors import KvtwistError
 from kvtwist.kv.kv import KeyOrText, unique_keys
-from kvtwist.kv.watching.watch import close_with
+from kvtwist.kv.watching.watch import Run, close_with
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
 from kvtwist.recipes.queues.queue import checked_queue
@@ -163,6 +164,7 @@ class Watch(Iterator[Change]):
         self._worker = calls.worker
         close_with(self, watch)
         self._error: KvtwistError | None = None
+        self._run: Run = deque()  # the I/O thread fills it, so an interrupted call loses nothing
         try:
             self._worker.call(lambda: Deferred.fromCoroutine(watch.__aenter__()))
         except KvtwistError as error:  # programs expect the errors of a watch from its loop
@@ -175,16 +177,21 @@ class Watch(Iterator[Change]):
         It also advances while only other keys change. It is ``None`` until the watch has reached
         the cluster.
         """
-        return self._watch.cursor
+        return self._watch._cursor_before(self._run)
 
     def __next__(self) -> Change:
         error, self._error = self._error, None
         if error is not None:
             raise error
-        try:
-            return self._worker.call(lambda: Deferred.fromCoroutine(self._watch.__anext__()))
-        except StopAsyncIteration:
-            raise StopIteration from None
+        watch, run = self._watch, self._run
+        self._worker.check()
+        while not watch._polls.is_closed:
+            if run:  # no call comes before the return, so no signal handler and no other thread
+                change = run[0][0]
+                del run[0]
+                return change
+            self._worker.call(lambda: Deferred.fromCoroutine(watch._fill(run)))
+        raise StopIteration
 
     def close(self) -> None:
         """End the watch."""

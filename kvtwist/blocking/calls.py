@@ -16,7 +16,7 @@ from __future__ import annotations
 import _thread
 import inspect
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
@@ -27,11 +27,12 @@ from kvtwist.api.operations import checked_function, checked_list
 from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
 from kvtwist.client.loop_client import described
+from kvtwist.concurrency.real_clock import real_seconds
 from kvtwist.forks import after_fork, notice_fork
 from kvtwist.kv.log import StandardLog
 from kvtwist.kv.loops.thread import LoopThread
 from kvtwist.kv.updating.pending_records import VersionNeeded, call_with_records
-from kvtwist.kv.updating.user_functions import Elsewhere
+from kvtwist.kv.updating.user_functions import Elsewhere, ForEach
 from kvtwist.recipes.acquisition import checked_callback
 from kvtwist.recipes.typed.mirror import Validation
 
@@ -41,21 +42,23 @@ _Wrapped = TypeVar("_Wrapped")
 _Function = Callable[[Any], object]
 
 _IDLE_SECONDS = 1.0
+_TURN_SECONDS = 0.005
+"""A mirror's run pauses after so long, for other mirrors, and under gevent for the I/O thread."""
 
 
 class _MirrorThread:
-    """Starts with the first change. Each mirror waits for its function, which bounds the queue."""
+    """Starts with the first change. Each mirror waits for its run, which bounds the queue."""
 
     def __init__(self) -> None:
         self.number = 0
-        self._calls: ThreadQueue[tuple[_Function, object, Elsewhere]] | None = None
+        self._calls: ThreadQueue[tuple[_Function, Iterator[object], Elsewhere]] | None = None
 
-    def call(self, function: _Function, change: object) -> Elsewhere:
+    def call(self, function: _Function, changes: Iterator[object]) -> Elsewhere:
         if self._calls is None:
             self._calls = ThreadQueue()
             _thread.start_new_thread(self._run, (worker,))
         result = Elsewhere()
-        self._calls.put((function, change, result))
+        self._calls.put((function, changes, result))
         return result
 
     def _run(self, own: LoopThread) -> None:
@@ -63,21 +66,35 @@ class _MirrorThread:
         self.number = threading.get_ident()
         while True:
             try:
-                function, change, result = self._calls.get(_IDLE_SECONDS)
+                function, changes, result = self._calls.get(_IDLE_SECONDS)
             except TimeoutError:
                 if not own.is_inherited:
                     # Not after each change: a first scan would connect once for each key.
                     django_connections.close_old()
-                function, change, result = self._calls.get()
+                function, changes, result = self._calls.get()
+            outcome = self._take_turn(own, function, changes, result)
             if own.is_inherited:  # a greenlet survives a fork
                 return
+            own.loop.call_soon_threadsafe(result.callback, outcome)
+            del function, changes, result, outcome
+
+    def _take_turn(
+        self, own: LoopThread, function: _Function, changes: Iterator[object], result: Elsewhere
+    ) -> tuple[None] | Failure:
+        end_seconds = real_seconds() + _TURN_SECONDS
+        while not (own.is_inherited or result.called):  # it is called if it was cancelled
+            if (change := next(changes, None)) is None:
+                break
             django_connections.close_broken()
             try:
-                outcome = (None,) if result.called else _outcome(function, change)  # cancelled
+                function(change)
+            except Exception as error:
+                return Failure(error)
             except BaseException as error:  # the other mirrors need this thread
-                outcome = Failure(RuntimeError(f"on_change has raised {error!r}"))
-            own.loop.call_soon_threadsafe(result.callback, outcome)
-            del function, change, result, outcome
+                return Failure(RuntimeError(f"on_change has raised {error!r}"))
+            if real_seconds() >= end_seconds:
+                break
+        return (None,)
 
 
 worker = LoopThread()
@@ -202,7 +219,7 @@ def _on_change(function: _Function | None) -> _Function | None:
         raise RuntimeError(
             "on_change must not make a mirror with on_change: it would wait for ever"
         )
-    return partial(thread.call, function)
+    return ForEach(thread.call, function)
 
 
 def _copied(mapping: Any) -> Any:

@@ -9,19 +9,25 @@ Rule 3: after an error, the follower looks for a restored cluster (`kvtwist.kv.s
 
 Rule 4: a snapshot mirror takes all its values from a `RangeCopy`. Its watch only says when to
 refresh that.
+
+Rule 5: a plain mirror applies a change only after ``on_change`` has returned for the one before.
+The thread that calls ``on_change`` may apply the changes of a run, while the follower waits.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import (
     Callable,
     ItemsView,
+    Iterable,
     Iterator,
     KeysView,
     Mapping,
     ValuesView,
 )
 from contextlib import suppress
+from itertools import chain, takewhile
 from typing import Any, Final, Self
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -35,7 +41,8 @@ from kvtwist.errors import Compacted, InvalidValue, KvtwistError, Overloaded, To
 from kvtwist.kv.kv import KV
 from kvtwist.kv.sending.links import abandon, log_if_bug
 from kvtwist.kv.snapshots.copy import RangeCopy
-from kvtwist.kv.updating.user_functions import result_of_call
+from kvtwist.kv.updating.user_functions import ForEach
+from kvtwist.kv.watching.watch import Run
 
 PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
 """One of these comes before each new scan, so that not all mirrors of a cluster scan at once."""
@@ -129,12 +136,12 @@ class Follower:
             self.links.pause(SETTLED_SECONDS).addCallback(self._recovered, self._errors)
         elif error is not None:
             self._recovered(None, self._errors)
-        for key in old_values:
-            if key not in values:
-                await self._tell(Change("deleted", key, b"", 0))
-        for key, value in values.items():
-            if (value, versions[key]) != (old_values.get(key), old_versions.get(key)):
-                await self._tell(Change("put", key, value, versions[key]))
+        await self._tell(Change("deleted", key, b"", 0) for key in old_values if key not in values)
+        await self._tell(
+            Change("put", key, value, versions[key])
+            for key, value in values.items()
+            if (value, versions[key]) != (old_values.get(key), old_versions.get(key))
+        )
         return cursor
 
     async def _read(self) -> tuple[dict[bytes, bytes], dict[bytes, int], bytes | None]:
@@ -153,31 +160,44 @@ class Follower:
     async def _watch(self, cursor: bytes | None) -> None:
         watch = self._kv.watch(self._prefix, after=cursor, helper_keys=self._helper_keys)
         try:
-            async for change in watch:
-                if self.is_closed:
+            while not self.is_closed:
+                run: Run = deque()
+                await watch._fill(run)
+                if not run:
                     break
-                await self._apply(change)
+                await self._apply(self._while_open(change for change, _ in run))
         except Exception:  # not `finally`, which the garbage collector would run, too
             await watch.aclose()
             raise
         await watch.aclose()
 
-    async def _apply(self, change: Change) -> None:
+    def _while_open(self, changes: Iterable[Change]) -> Iterator[Change]:
+        return takewhile(lambda _: not self.is_closed, changes)
+
+    async def _apply(self, changes: Iterable[Change]) -> None:
+        await self._tell(filter(self._apply_one, changes))
+
+    def _apply_one(self, change: Change) -> bool:
+        """Returns whether the copy has changed."""
         kind, key, value, version = change
         if version <= self._versions.get(key, 0):
-            return  # the scan has seen this change, or a later one
+            return False  # the scan has seen this change, or a later one
         if kind == "put":
             self.values[key], self._versions[key] = value, version
         elif key in self.values:
             del self.values[key], self._versions[key]
         else:
-            return
-        await self._tell(change)
+            return False
+        return True
 
-    async def _tell(self, change: Change) -> None:
-        if self._on_change is not None and not self.is_closed:
+    async def _tell(self, changes: Iterable[Change]) -> None:
+        on_change, rest = self._on_change, self._while_open(changes)
+        for change in rest:
             try:
-                await result_of_call(self._on_change, change)
+                if isinstance(on_change, ForEach):
+                    await on_change(chain([change], rest))
+                elif on_change is not None:
+                    on_change(change)
             except CancelledError:
                 raise
             except InvalidValue as error:
@@ -198,9 +218,12 @@ class SnapshotFollower(Follower):
         versions = {key: item.version for key, item in items.items() if item}
         return values, versions, self._copy.position.cursor
 
-    async def _apply(self, change: Change) -> None:
-        if self._copy.includes(self._kv.prefix + change.key, change.version):
-            return
+    async def _apply(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            if not self._copy.includes(self._kv.prefix + change.key, change.version):
+                await self._advance()
+
+    async def _advance(self) -> None:
         began = self.links.timeouts.seconds()
         items = await self._refresh()
         pause_seconds = REFRESH_PAUSE_FACTOR * (self.links.timeouts.seconds() - began)
@@ -215,8 +238,7 @@ class SnapshotFollower(Follower):
                 values[key], self._versions[key] = item.value, item.version
                 changes.append(Change("put", key, item.value, item.version))
         self.values = values
-        for each in changes:
-            await self._tell(each)
+        await self._tell(changes)
         await self.links.pause(min(pause_seconds, REFRESH_PAUSE_SECONDS_MAX))
 
     async def _refresh(self) -> dict[bytes, Item | None]:

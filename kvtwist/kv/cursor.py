@@ -37,9 +37,11 @@ class Position:
     @property
     def cursor(self) -> bytes | None:
         """The position as bytes; ``None`` while it is not complete."""
-        if not self.is_complete:
-            return None
-        pairs = sorted(self.revisions.items())
+        return self.cursor_of(self.revisions) if self.is_complete else None
+
+    def cursor_of(self, revisions: dict[int, int]) -> bytes:
+        """The cursor that it had with these *revisions*."""
+        pairs = sorted(revisions.items())
         return _HEAD.pack(_FORMAT, self.cluster_id) + b"".join(
             _PARTITION.pack(number, revision) for number, revision in pairs
         )

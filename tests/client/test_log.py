@@ -104,10 +104,10 @@ class ChangeTests(SynchronousTestCase):
     def test_a_mirror_without_room_for_its_watch(self):
         """Its scans succeed, and are no recovery."""
 
-        async def refuse(_):
+        async def refuse(*_):
             raise Overloaded("no room")
 
-        patch = self.patch(Watch, "__anext__", refuse)
+        patch = self.patch(Watch, "_fill", refuse)
         self.wait(self.kv.mirror("m/"))
         self.cluster.advance(22)
         patch.restore()

@@ -10,9 +10,10 @@ behind. They do not refer to the `Watch`, and end when the program drops that.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Generator
 from math import inf
-from typing import Any, Self
+from typing import Any, Final, Self, TypeAlias
 
 from kvtwist.api.operations import HELPER_KEY
 from kvtwist.api.records import Change
@@ -25,7 +26,12 @@ from kvtwist.kv.watching.watch_backlog import Backlog
 from kvtwist.kv.watching.watch_polls import KINDS, Polls
 from kvtwist.wire.commands import Get
 
-__all__ = ["Change", "Watch", "close_with"]
+__all__ = ["RUN_CHANGES_MAX", "Change", "Run", "Watch", "close_with"]
+
+RUN_CHANGES_MAX: Final = 256
+
+Run: TypeAlias = deque[tuple[Change, dict[int, int]]]
+"""Changes on their way to the program, each with the revisions of the position before it."""
 
 
 class Watch(AsyncIterator[Change]):
@@ -87,18 +93,44 @@ class Watch(AsyncIterator[Change]):
             on.
         :raises TimeoutError: when none has come in the time to wait. The same.
         """
-        end_seconds = self._view.runner.seconds() + self._wait_seconds
-        await self.__aenter__()
-        while not self._polls.is_closed:
-            if (first := self._backlog.first()) is None:
-                await self._wait(end_seconds)
-            elif (change := await self._take(first)) is not None:
-                return change
-        raise StopAsyncIteration
+        run: Run = deque()
+        await self._fill(run, 1)
+        if not run:
+            raise StopAsyncIteration
+        return run[0][0]
 
     async def aclose(self) -> None:
         """End the watch, and free its resources in the client."""
         self._polls.close()
+
+    async def _fill(self, run: Run, changes_max: int = RUN_CHANGES_MAX) -> None:
+        """Wait until *run* has a change, or the watch is closed. It gets all that are at hand.
+
+        :raises KvtwistError, TimeoutError: as `__anext__` does.
+        """
+        end_seconds = self._view.runner.seconds() + self._wait_seconds
+        await self.__aenter__()
+        while not (run or self._polls.is_closed):
+            if (first := self._backlog.first()) is None:
+                await self._wait(end_seconds)
+                continue
+            value = first[3]
+            if value is None and self._is_shown(first[2]):
+                value = await self._value_of(first)  # it stays first: the program may cancel this
+            self._move(first, value, run)
+            while len(run) < changes_max and (first := self._backlog.first()):
+                if first[3] is None:
+                    break
+                self._move(first, first[3], run)
+            self._polls.run()  # the backlog may have room again
+
+    def _cursor_before(self, run: Run) -> bytes | None:
+        """The `cursor` of a program that has not received *run* yet. Any thread may call this."""
+        cursor = self.cursor  # first, because a change joins the run before the position passes it
+        try:
+            return self._backlog.position.cursor_of(run[0][1])
+        except IndexError:
+            return cursor
 
     async def _wait(self, end_seconds: float) -> None:
         """Raise the error that is due, or wait until the polls have news."""
@@ -118,23 +150,23 @@ class Watch(AsyncIterator[Change]):
             f"no change of {quoted(self._prefix)} has come within {self._wait_seconds:g} s"
         )
 
-    async def _take(self, first: changes.Change) -> Change | None:
-        """The first change of the backlog; ``None`` if the program gets a later one, or none.
+    def _is_shown(self, key: bytes) -> bool:
+        return self._helper_keys or not HELPER_KEY.search(key)
 
-        It stays there until its value has come, because the program may cancel the call.
-        """
-        (version, kind, key, value), view = first, self._view
-        if not self._helper_keys and HELPER_KEY.search(key):
-            value = None
-        elif value is None:
-            reading = view.runner.request(Get, {"key": key}, view.timeout_seconds)
-            (record,) = await reading.addCallback(lambda each: [each])  # no tuple: see `scan.py`
-            if record is not None and record.version == version:
-                value = record.value
+    async def _value_of(self, change: changes.Change) -> bytes | None:
+        """Read the value of a change that came without it; ``None`` if a later one has come."""
+        (version, _, key, _), view = change, self._view
+        reading = view.runner.request(Get, {"key": key}, view.timeout_seconds)
+        (record,) = await reading.addCallback(lambda each: [each])  # no tuple: see `scan.py`
+        return record.value if record is not None and record.version == version else None
+
+    def _move(self, first: changes.Change, value: bytes | None, run: Run) -> None:
+        """Remove the *first* change of the backlog. *run* gets it, unless the program does not."""
+        (version, kind, key, _), view = first, self._view
+        if value is not None and self._is_shown(key):
+            change = Change(KINDS[kind], key.removeprefix(view.prefix), value, version)
+            run.append((change, self._backlog.position.revisions.copy()))
         self._backlog.remove_first(view.runner.leaders.locate(key).number)
-        self._polls.run()  # the backlog may have room again
-        key = key.removeprefix(view.prefix)
-        return None if value is None else Change(KINDS[kind], key, value, version)
 
 
 def close_with(owner: object, watch: Watch) -> None:
