@@ -304,7 +304,7 @@ class RequestTests(DjangoCase):
                 return outcome(getattr(KvtwistCache("", {}), method), method, lambda: value)
 
             result, calls = self.calls(work)
-            self.assertEqual((result, calls), (value, ["get", "get", "compare_and_set", "get"]))
+            self.assertEqual((result, calls), (value, ["get", "compare_and_set"]))
             self.assertIsNot(result, value)
             self.assertEqual(self.calls(work), (value, ["get"]))
 
