@@ -82,7 +82,7 @@ def _print(text: str, stream: TextIO) -> None:
     characters that its encoding lacks. Any text may come from a node, and any program may claim to
     be a node."""
     encoding = stream.encoding or "utf-8"
-    print(harmless(text).encode(encoding, "backslashreplace").decode(encoding), file=stream)
+    stream.write(harmless(text).encode(encoding, "backslashreplace").decode(encoding) + "\n")
 
 
 def text_of(data: bytes) -> str:
@@ -99,6 +99,8 @@ def field_of(data: bytes) -> str:
         text = data.decode()
     except UnicodeDecodeError:
         return repr(data)[2:-1]
+    if text.isprintable() and "\\" not in text:
+        return text
     return harmless(text.translate(_FIELD_ESCAPES))
 
 
@@ -111,7 +113,7 @@ _FIELD_ESCAPES: Final = {ord("\\"): r"\\", ord("\t"): r"\t", ord("\n"): r"\n"} |
 def harmless(text: str) -> str:
     """Replace characters by escapes if they could drive a terminal, or show other letters in a
     false order. Line ends and tabs stay."""
-    return text if text.isprintable() else text.translate(_ESCAPES)
+    return text if text.replace("\t", " ").isprintable() else text.translate(_ESCAPES)
 
 
 _CONTROLS: Final = (*range(0x09), *range(0x0B, 0x20), *range(0x7F, 0xA0))

@@ -7,11 +7,13 @@ import io
 import json
 import sys
 import unicodedata
+from collections import defaultdict
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.cli import show
 from kvtwist.cli.show import Printer, json_of, table, text_of
 
 
@@ -47,6 +49,19 @@ class TextOfTests(SynchronousTestCase):
         """Text in any language is shown unchanged."""
         for text in ("", "alice", "two\nlines\tand a tab", "caf\u00e9 \u65e5\u672c \U0001f600"):
             self.assertEqual(text_of(text.encode()), text)
+
+    def test_a_plain_line_of_a_scan_looks_up_no_letter(self) -> None:
+        console, looked_up = Console(self), defaultdict(lambda: "?")
+        self.patch(show, "_ESCAPES", looked_up)
+        self.patch(show, "_FIELD_ESCAPES", looked_up)
+        Printer(False).line(f"{show.field_of(b'key')}\t{show.field_of(b'a value')}")
+        self.assertEqual((console.out, looked_up), ("key\ta value\n", {}))
+
+    def test_no_escape_is_skipped(self) -> None:
+        for code in {*show._ESCAPES, *show._FIELD_ESCAPES}:
+            self.assertRegex(show.field_of(chr(code).encode()), r"\A\\[\\\w]+\Z")
+        for code in show._ESCAPES:
+            self.assertRegex(show.harmless(f"\t{chr(code)}"), r"\A\t\\\w+\Z")
 
     def test_binary(self) -> None:
         """Bytes that are not UTF-8 are shown with escapes."""
