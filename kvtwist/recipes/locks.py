@@ -149,7 +149,7 @@ class Lock(Acquisition[HeldLock]):
             raise LockTaken(f"another client has waited longer for the lock {quoted(self._key)}")
         try:
             return await self._kv.wait(
-                self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS)
+                self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS), is_known=True
             )
         except TimeoutError:
             return None
@@ -168,7 +168,7 @@ class Lock(Acquisition[HeldLock]):
             raise self._taken_by(holder) from error
         if record is not None or self._claim.is_mine:
             return record
-        waiting = self._kv.wait(self._key, 0)
+        waiting = self._kv.wait(self._key, 0, is_known=True)
         waiting.addTimeout(self._kv.random() * pause_seconds, self._kv.reactor)
         try:
             return await waiting

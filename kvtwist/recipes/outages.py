@@ -34,10 +34,11 @@ def stops_waiting(kv: KV) -> bool:
 
 
 async def wait_for_change(kv: KV, key: bytes, version: int, end_seconds: float) -> Record | None:
-    """Wait for another version of *key*. At *end_seconds*, raise `TimeoutError` or the outage."""
+    """Wait for another version of *key* than the one just read. At *end_seconds*, raise
+    `TimeoutError` or the outage."""
     seconds = end_seconds - kv.seconds()
     try:
-        return await kv.wait(key, version, timeout_seconds=seconds)
+        return await kv.wait(key, version, timeout_seconds=seconds, is_known=True)
     except TimeoutError as error:
         if seconds > 0 and error.__cause__ is not None:
             await kv.get(key)  # the last read may only have had too little time

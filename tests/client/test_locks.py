@@ -12,6 +12,7 @@ from functools import partial
 from random import Random
 from statistics import median
 from typing import Any
+from unittest import mock
 
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred
@@ -26,9 +27,12 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
+from kvtwist.kv.sending.node_calls import NodeCalls
+from kvtwist.kv.watching.waits import KeyWaits
 from kvtwist.recipes.lock_claim import SUFFIX
 from kvtwist.testing.garbage import collect_quietly
 from kvtwist.wire.clock import lease_clock
+from kvtwist.wire.commands import Wait
 from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCase, DurableCluster
@@ -170,6 +174,23 @@ class TakeTests(LockCase):
             seconds.append(clock.now - began)
             lock = following
         self.assertLess(median(seconds), 0.01, seconds)
+
+    def test_a_passed_waiter_sends_few_requests(self) -> None:
+        """It reads the key only after its own try, and soon rests between its looks."""
+        self.take()
+        with mock.patch.object(
+            NodeCalls, "send", autospec=True, side_effect=NodeCalls.send
+        ) as sent:
+            reads = self.enterContext(
+                mock.patch.object(KeyWaits, "_read", autospec=True, side_effect=KeyWaits._read)
+            )
+            taking = self.other.lock(KEY).take()
+            for turn in range(20):
+                self.result(self.client.batch(Delete(KEY), Put(KEY, f"{turn}", ttl_seconds=10)))
+                self.cluster.run(0.005)
+        self.assertNoResult(taking)
+        self.assertEqual(reads.call_count, 0)
+        self.assertLess(sum(call.args[2] is Wait for call in sent.call_args_list), 12)
 
     def test_many_wait(self) -> None:
         """When a lock is free, few of the waiting clients write. At first they do not know that

@@ -42,18 +42,26 @@ class KeyWaits:
         self._links, self._leaders, self._seconds = runner.links, runner.leaders, runner.seconds
 
     async def wait(
-        self, trace: Trace, name: bytes, version: int, wait_seconds: float, timeout_seconds: float
+        self,
+        trace: Trace,
+        name: bytes,
+        version: int,
+        wait_seconds: float,
+        timeout_seconds: float,
+        is_known: bool,
     ) -> Record | None:
         """Return the record of the key of *trace*, as soon as it has another version.
 
+        :param is_known: the caller has read *version* a moment ago, so this begins with step 2.
         :raises TimeoutError: after *wait_seconds*, which may be infinite.
         :raises Unavailable: after *timeout_seconds* of an outage that cannot end.
         """
         key, refusals, end_seconds = trace.key, 0, self._seconds() + wait_seconds
+        known = Record(b"", version) if version else None  # only its version is used
         while True:
             seconds = min(wait_seconds, timeout_seconds)
             try:
-                record = await self._read(trace, seconds, end_seconds)
+                record = known if is_known else await self._read(trace, seconds, end_seconds)
             except (Unavailable, Overloaded) as error:
                 if self._links.may_recover(end_seconds):
                     await self._runner.pause(0, end_seconds)
@@ -63,6 +71,7 @@ class KeyWaits:
                 if not self._links.may_recover(end_seconds):
                     raise
                 continue
+            is_known = False
             if _version(record) == version:
                 began = self._seconds()
                 record = await self._wait_at_leader(key, record, end_seconds)
