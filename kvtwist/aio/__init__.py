@@ -13,58 +13,54 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Self, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Self, TypeAlias, cast
 
-from twisted.internet.defer import Deferred
+from kvtwist.startup import importing
 
-from kvtwist.aio.blocks import decorating
-from kvtwist.aio.calls import awaited, wrapped
-from kvtwist.aio.recipes import Election, Job, Leader, Lock, Loss, Queue, entered
-from kvtwist.api.operations import checked_bytes
-from kvtwist.client import (
-    BatchResult,
-    CallReport,
-    Change,
-    Condition,
-    Consistency,
-    Counted,
-    Delete,
-    Duration,
-    Enqueue,
-    Get,
-    HeldLock,
-    Increment,
-    Item,
-    JobInfo,
-    JobState,
-    Lease,
-    Mirror,
-    Operation,
-    Put,
-    QueueStats,
-    Record,
-    Registration,
-    Schedule,
-    ScheduleInfo,
-    Touch,
-    TransactionResult,
-    WorkerInfo,
-)
-from kvtwist.client import Client as TwistedClient
-from kvtwist.client import Scan as TwistedScan
-from kvtwist.client import Watch as TwistedWatch
-from kvtwist.client.batch_types import AsyncioBatch, typed_as
-from kvtwist.client.loop_client import Batches, LoopClient
-from kvtwist.client.transaction_types import AsyncioTransaction
-from kvtwist.kv.watching.watch import close_with
-from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-from kvtwist.recipes.queues.queue import checked_queue
-from kvtwist.recipes.typed import view as _view
-from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import Asyncio, R
-from kvtwist.recipes.typed.mirror import TypedMirror
+with importing():
+    from twisted.internet.defer import Deferred
+
+    from kvtwist.aio.blocks import decorating
+    from kvtwist.aio.calls import awaited, wrapped
+    from kvtwist.aio.recipes import Election, Leader, Lock, Loss, entered
+    from kvtwist.api.operations import checked_bytes
+    from kvtwist.client import (
+        BatchResult,
+        CallReport,
+        Change,
+        Condition,
+        Consistency,
+        Counted,
+        Delete,
+        Duration,
+        Enqueue,
+        Get,
+        HeldLock,
+        Increment,
+        Item,
+        Lease,
+        Mirror,
+        Operation,
+        Put,
+        Record,
+        Registration,
+        Touch,
+        TransactionResult,
+    )
+    from kvtwist.client import Client as TwistedClient
+    from kvtwist.client import Scan as TwistedScan
+    from kvtwist.client import Watch as TwistedWatch
+    from kvtwist.client.batch_types import AsyncioBatch, typed_as
+    from kvtwist.client.lazy import queue_names
+    from kvtwist.client.loop_client import Batches, LoopClient
+    from kvtwist.client.transaction_types import AsyncioTransaction
+    from kvtwist.kv.watching.watch import close_with
+    from kvtwist.recipes.arguments import TTL_SECONDS
+    from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
+    from kvtwist.recipes.typed import view as _view
+    from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+    from kvtwist.recipes.typed.forms import Asyncio
+    from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -110,8 +106,22 @@ __all__ = [
 ]
 
 TypedView: TypeAlias = _view.TypedView[Asyncio, T]
-TypedQueue: TypeAlias = _typed_queues.TypedQueue[Asyncio, T, R]
-TypedJob: TypeAlias = _typed_queues.TypedJob[Asyncio, T, R]
+
+if TYPE_CHECKING:
+    from kvtwist.aio.queues import (
+        Job,
+        JobInfo,
+        JobState,
+        Queue,
+        QueueStats,
+        Schedule,
+        ScheduleInfo,
+        TypedJob,
+        TypedQueue,
+        WorkerInfo,
+    )
+else:
+    __getattr__, __dir__ = queue_names(__name__)
 
 
 class Scan(AsyncIterator[Item]):
@@ -409,6 +419,9 @@ class Client(LoopClient, _view.HasTypedViews):
         :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
             that jobs which have failed together do not return together.
         """
+        from kvtwist.aio.queues import Queue
+        from kvtwist.recipes.queues.queue import checked_queue
+
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         pauses = policy.pauses_seconds or None
         return Queue(

@@ -15,62 +15,59 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
-from typing import Any, Self, TypeAlias, cast
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Self, TypeAlias, cast
 
-from twisted.internet.defer import Deferred
+from kvtwist.startup import importing
 
-from kvtwist.api.operations import checked_bytes
-from kvtwist.blocking import calls, direct_gets, recent_reads
-from kvtwist.blocking.blocks import decorating
-from kvtwist.blocking.calls import blocked, wrapped
-from kvtwist.blocking.log import thread_log
-from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
-from kvtwist.client import (
-    BatchResult,
-    CallReport,
-    Change,
-    Condition,
-    Consistency,
-    Counted,
-    Delete,
-    Duration,
-    Enqueue,
-    Get,
-    HeldLock,
-    Increment,
-    Item,
-    JobInfo,
-    JobState,
-    Lease,
-    Mirror,
-    Operation,
-    Put,
-    QueueStats,
-    Record,
-    Registration,
-    Schedule,
-    ScheduleInfo,
-    Touch,
-    TransactionResult,
-    WorkerInfo,
-)
-from kvtwist.client import Client as TwistedClient
-from kvtwist.client import Scan as TwistedScan
-from kvtwist.client import Watch as TwistedWatch
-from kvtwist.client.batch_types import BlockingBatch, typed_as
-from kvtwist.client.json_values import from_json
-from kvtwist.client.loop_client import Batches, LoopClient, described
-from kvtwist.client.transaction_types import BlockingTransaction
-from kvtwist.errors import KvtwistError
-from kvtwist.kv.kv import KeyOrText, unique_keys
-from kvtwist.kv.watching.watch import Run, close_with
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-from kvtwist.recipes.queues.queue import checked_queue
-from kvtwist.recipes.typed import view as _view
-from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import Blocking, R
-from kvtwist.recipes.typed.mirror import TypedMirror
+with importing():
+    from twisted.internet.defer import Deferred
+
+    from kvtwist.api.operations import checked_bytes
+    from kvtwist.blocking import calls, direct_gets, recent_reads
+    from kvtwist.blocking.blocks import decorating
+    from kvtwist.blocking.calls import blocked, wrapped
+    from kvtwist.blocking.log import thread_log
+    from kvtwist.blocking.recipes import Election, Leader, entered, entered_lock
+    from kvtwist.client import (
+        BatchResult,
+        CallReport,
+        Change,
+        Condition,
+        Consistency,
+        Counted,
+        Delete,
+        Duration,
+        Enqueue,
+        Get,
+        HeldLock,
+        Increment,
+        Item,
+        Lease,
+        Mirror,
+        Operation,
+        Put,
+        Record,
+        Registration,
+        Touch,
+        TransactionResult,
+    )
+    from kvtwist.client import Client as TwistedClient
+    from kvtwist.client import Scan as TwistedScan
+    from kvtwist.client import Watch as TwistedWatch
+    from kvtwist.client.batch_types import BlockingBatch, typed_as
+    from kvtwist.client.json_values import from_json
+    from kvtwist.client.lazy import queue_names
+    from kvtwist.client.loop_client import Batches, LoopClient, described
+    from kvtwist.client.transaction_types import BlockingTransaction
+    from kvtwist.errors import KvtwistError
+    from kvtwist.kv.kv import KeyOrText, unique_keys
+    from kvtwist.kv.watching.watch import Run, close_with
+    from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
+    from kvtwist.recipes.typed import view as _view
+    from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+    from kvtwist.recipes.typed.forms import Blocking
+    from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -116,8 +113,22 @@ __all__ = [
 ]
 
 TypedView: TypeAlias = _view.TypedView[Blocking, T]
-TypedQueue: TypeAlias = _typed_queues.TypedQueue[Blocking, T, R]
-TypedJob: TypeAlias = _typed_queues.TypedJob[Blocking, T, R]
+
+if TYPE_CHECKING:
+    from kvtwist.blocking.queues import (
+        Job,
+        JobInfo,
+        JobState,
+        Queue,
+        QueueStats,
+        Schedule,
+        ScheduleInfo,
+        TypedJob,
+        TypedQueue,
+        WorkerInfo,
+    )
+else:
+    __getattr__, __dir__ = queue_names(__name__)
 
 
 class Scan(Iterator[Item]):
@@ -206,6 +217,7 @@ class Watch(Iterator[Change]):
 
 _get_on_io_thread = blocked(TwistedClient.get)
 _get_json_on_io_thread = blocked(TwistedClient.get_json)
+_queues_on_io_thread = blocked(TwistedClient.queues)
 _get_many_on_io_thread = blocked(TwistedClient.get_many)
 
 
@@ -347,7 +359,6 @@ class Client(LoopClient, _view.HasTypedViews):
     delete_many = blocked(TwistedClient.delete_many)
     delete_prefix = blocked(TwistedClient.delete_prefix)
     count = blocked(TwistedClient.count)
-    queues = blocked(TwistedClient.queues)
     wait = blocked(TwistedClient.wait)
     mirror = blocked(TwistedClient.mirror)
     scan = wrapped(TwistedClient.scan, Scan)
@@ -386,6 +397,9 @@ class Client(LoopClient, _view.HasTypedViews):
         :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
             that jobs which have failed together do not return together.
         """
+        from kvtwist.blocking.queues import Queue
+        from kvtwist.recipes.queues.queue import checked_queue
+
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         pauses = policy.pauses_seconds or None
         return Queue(
@@ -399,6 +413,19 @@ class Client(LoopClient, _view.HasTypedViews):
             lambda: layout._replace(prefix=self._prefix + layout.prefix),
             policy.is_once,
         )
+
+    @described(TwistedClient.queues)
+    def queues(self, prefix: bytes | str = b"", *, scan_all: bool = False) -> list[QueueStats]:
+        """Return the `QueueStats` of the queues whose names begin with `prefix`.
+
+        It lists those that were used in the last 30 days, and that your certificate may read.
+
+        :param scan_all: if true, read all keys with the prefix. That also finds queues that were
+            not used for longer.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        import_module("kvtwist.client.queues")  # on the I/O thread, that would delay renewals
+        return _queues_on_io_thread(self, prefix, scan_all=scan_all)
 
     def close(self) -> None:
         """Close all connections. Calls in flight raise `Unavailable` or `OutcomeUnknown`."""

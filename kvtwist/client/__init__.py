@@ -1,6 +1,6 @@
 """The client: ``from kvtwist.client import Client``."""
 
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from kvtwist.api.operations import (
     Condition,
@@ -17,6 +17,7 @@ from kvtwist.api.operations import (
 from kvtwist.api.records import BatchResult, CallReport, Change, Item, Record, TransactionResult
 from kvtwist.client.client import Client
 from kvtwist.client.delete_record import DeleteRecord
+from kvtwist.client.lazy import queue_names
 from kvtwist.client.mirror import Mirror
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
@@ -31,17 +32,10 @@ from kvtwist.recipes.elections import Election, Leader
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.managing.workers import WorkerInfo
-from kvtwist.recipes.queues.queue import Queue
-from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
-from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.registrations import Registration
 from kvtwist.recipes.typed import view as _view
 from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import R, Twisted
+from kvtwist.recipes.typed.forms import Twisted
 from kvtwist.recipes.typed.mirror import TypedMirror
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
@@ -101,5 +95,19 @@ __all__ = [
 ]
 
 TypedView: TypeAlias = _view.TypedView[Twisted, T]
-TypedQueue: TypeAlias = _typed_queues.TypedQueue[Twisted, T, R]
-TypedJob: TypeAlias = _typed_queues.TypedJob[Twisted, T, R]
+
+if TYPE_CHECKING:
+    from kvtwist.client.queues import (
+        Job,
+        JobInfo,
+        JobState,
+        Queue,
+        QueueStats,
+        Schedule,
+        ScheduleInfo,
+        TypedJob,
+        TypedQueue,
+        WorkerInfo,
+    )
+else:
+    __getattr__, __dir__ = queue_names(__name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
@@ -17,14 +18,15 @@ from kvtwist.recipes.elections import Election
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats, prefixes
-from kvtwist.recipes.queues.managing.stats import CappedStats, stats_of
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-from kvtwist.recipes.queues.queue import Queue, checked_queue
-from kvtwist.recipes.queues.source import source_of
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
+
+if TYPE_CHECKING:  # `kvtwist.client.lazy` says why
+    from kvtwist.recipes.queues.inspection import QueueStats
+    from kvtwist.recipes.queues.managing.stats import CappedStats
+    from kvtwist.recipes.queues.queue import Queue
 
 
 class Recipes:
@@ -158,6 +160,9 @@ class Recipes:
         :param jitter: lengthens each pause after a failure by up to this fraction, from 0 to 1, so
             that jobs which have failed together do not return together.
         """
+        from kvtwist.recipes.queues.queue import Queue, checked_queue
+        from kvtwist.recipes.queues.source import source_of
+
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         check_not_evictable(self._kv, "queue", checked_bytes("name", name))
         return Queue(source_of(self._kv, name, layout, policy))
@@ -181,6 +186,9 @@ class Recipes:
     async def _queue_stats(
         self, prefix: bytes, scan_all: bool, count_max: float
     ) -> list[CappedStats]:
+        from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, prefixes
+        from kvtwist.recipes.queues.managing.stats import stats_of
+
         found = await prefixes(self._kv, prefix, scan_all)
         layouts, turns = map(Layout, found), Semaphore(QUEUES_AT_ONCE)
         return [*await all_of(turns.run(stats_of, self._kv, each, count_max) for each in layouts)]

@@ -131,7 +131,8 @@ class ReadOnlyTests(PlatformTestCase):
         for path in (*directory.iterdir(), directory, directory.parent):
             path.chmod(0o555 if path != directory.parent else 0o755)
         # Root ignores modes. Python's own files may be closed to others, so import first.
-        drop = "import os, pickle, kvtwist.cli.program, kvtwist.cli.files.check; os.setuid(65534); "
+        drop = "import os, pickle, kvtwist.cli.program, kvtwist.cli.files.check; "
+        drop += "[*kvtwist.cli.program.cli.commands]; os.setuid(65534); "
         code = (drop if os.geteuid() == 0 else "") + KVCLI[-1]
         check = self.processes.run((*KVCLI[:-1], code, "check", directory.name), "check")
         self.assert_ends(check)

@@ -14,8 +14,7 @@ from kvtwist.core.text import excerpt
 from kvtwist.errors import KvtwistError
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats
-from kvtwist.recipes.queues.model.layout import MARK
-from kvtwist.recipes.queues.source import INDEX_TTL_SECONDS
+from kvtwist.recipes.queues.model.layout import INDEX_TTL_SECONDS, MARK
 
 DAY_SECONDS: Final = 86_400.0
 RENEW_BELOW_SECONDS: Final = INDEX_TTL_SECONDS - DAY_SECONDS

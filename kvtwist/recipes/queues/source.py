@@ -17,17 +17,21 @@ from kvtwist.errors import KvtwistError, Refused
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.finding.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
 from kvtwist.recipes.queues.finding.finder import Finder
-from kvtwist.recipes.queues.model.layout import Layout, id_of, place_of, shown
+from kvtwist.recipes.queues.model.layout import (
+    INDEX_CHECK_SECONDS,
+    INDEX_TTL_SECONDS,
+    Layout,
+    id_of,
+    place_of,
+    shown,
+)
 from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.queues.model.policy import Policy
 
 QUEUES_MAX: Final = 1024
 """A client remembers so many queues."""
-INDEX_TTL_SECONDS: Final = 30 * 86_400.0
 INDEX_SECONDS: Final = 600.0
 """A client that uses a queue writes its key in the index so often."""
-INDEX_CHECK_SECONDS: Final = 0.1
-"""In between, it reads the key at most so often, because ``delete_prefix`` may have removed it."""
 OVERLOAD_INDEX_SECONDS: Final = 10.0
 """During an overload it only writes, and at most so often for all its queues together. Otherwise
 the index would get as many requests as the jobs."""

@@ -43,6 +43,11 @@ from kvtwist.core.state.cleanup import QUEUE_MARK
 from kvtwist.core.state.operations import number_of
 from kvtwist.recipes.queues.model.notes import Note, read_note
 
+INDEX_TTL_SECONDS: Final = 30 * 86_400.0
+INDEX_CHECK_SECONDS: Final = 0.1
+"""A client that uses a queue reads its key in the index at most so often, because ``delete_prefix``
+may have removed it."""
+
 JOB: Final = b"job"
 CLAIM: Final = b"claim"
 NOTE: Final = b"note"

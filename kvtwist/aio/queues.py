@@ -1,0 +1,326 @@
+"""The queues of `kvtwist.aio`, which imports them at their first use.
+
+A queue makes its Twisted object for each call. So it can be a global that is made before the event
+loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import Any, TypeAlias
+
+from kvtwist import client as twisted_client
+from kvtwist.aio.calls import awaited
+from kvtwist.aio.recipes import Loss
+from kvtwist.aio.work import start, work_until_stopped
+from kvtwist.client import Condition, Duration, Operation, TransactionResult
+from kvtwist.client.queues import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
+from kvtwist.recipes.queues import typed as _typed_queues
+from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
+from kvtwist.recipes.queues.model.layout import Layout
+from kvtwist.recipes.queues.queue import NamedQueue
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.recipes.queues.scheduling.times import Schedule
+from kvtwist.recipes.queues.typed import HasTypedJobs
+from kvtwist.recipes.queues.working.scopes import scoped
+from kvtwist.recipes.queues.working.sharing import SharingWarning
+from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.variables import TaskVariables
+from kvtwist.recipes.queues.working.worker import (
+    GRACE_SECONDS,
+    checked_options,
+    local_worker,
+)
+from kvtwist.recipes.typed.codecs import T
+from kvtwist.recipes.typed.forms import Asyncio, R
+
+__all__ = [
+    "Job",
+    "JobInfo",
+    "JobState",
+    "Queue",
+    "QueueStats",
+    "Schedule",
+    "ScheduleInfo",
+    "TypedJob",
+    "TypedQueue",
+    "WorkerInfo",
+]
+
+TypedQueue: TypeAlias = _typed_queues.TypedQueue[Asyncio, T, R]
+TypedJob: TypeAlias = _typed_queues.TypedJob[Asyncio, T, R]
+
+
+class Job(ClaimedJob):
+    """A claimed job, with its `id`, its `value` and its `attempt`, which counts from 1.
+
+    No other worker has the job for now. It is a `HeldLock`, so it can fence writes as ``held=``.
+    """
+
+    def __init__(self, job: twisted_client.Job) -> None:
+        super().__init__(job._attempt)
+        self._twisted = lambda: job
+        self._called = job._called
+
+    _done = awaited(twisted_client.Job.done)
+    _give_back = awaited(twisted_client.Job._give_back)
+    _retry = awaited(twisted_client.Job.retry)
+    _release = awaited(twisted_client.Job.release)
+    _fail = awaited(twisted_client.Job.fail)
+    progress = awaited(twisted_client.Job.progress)
+
+    def done(
+        self,
+        *operations: Operation,
+        when: Iterable[Condition] = (),
+        result: bytes | str | None = None,
+        result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+    ) -> Coroutine[Any, Any, tuple[TransactionResult, ...]]:
+        """Remove the job, apply `operations` and store `result`, all in one transaction.
+
+        Returns the results of the operations. See docs/reference/queues.md#during-an-outage.
+
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param result: what `Queue.wait` and `Queue.result` return for this job.
+        :param result_ttl_seconds: how long the result is kept.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises OutcomeUnknown: if the job may have left the queue, through this call or otherwise.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        """
+        self._called()
+        return self._done(
+            *operations,
+            when=when,
+            result=result,
+            result_ttl_seconds=result_ttl_seconds,
+            wait_seconds=wait_seconds,
+        )
+
+    def give_back(self) -> Coroutine[Any, Any, None]:
+        """Count this attempt as failed, and run the job again after the queue's backoff.
+
+        After its last attempt, the job becomes a dead letter. This does nothing if you have already
+        finished the job.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        return self._give_back()
+
+    def retry(
+        self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """Count this attempt as failed, and put the job at the end of the queue.
+
+        If this was the last attempt, the job becomes a dead letter.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        return self._retry(delay_seconds, wait_seconds=wait_seconds)
+
+    def release(
+        self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """Put the job at the end of the queue, without counting this attempt.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        return self._release(delay_seconds, wait_seconds=wait_seconds)
+
+    def fail(
+        self, error: BaseException | str, *, wait_seconds: Duration | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """Make the job a dead letter at once, however many attempts it has left.
+
+        :param error: an exception, which is stored with its traceback, or a text.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        self._called()
+        return self._fail(error, wait_seconds=wait_seconds)
+
+
+class Queue(NamedQueue, HasTypedJobs):
+    """A durable queue of jobs. `Client.queue` returns it. See docs/guides/queues.md."""
+
+    _form = Asyncio()
+
+    def __init__(
+        self, make: Callable[[], twisted_client.Queue], whole: Callable[[], Layout], is_once: bool
+    ) -> None:
+        self._twisted = make
+        super().__init__(whole, is_once)
+
+    @property
+    def dead_letters(self) -> Queue:
+        """A queue of the jobs that have used up their attempts.
+
+        If you take a job from it, ``job.attempt`` starts at 1 again, and has no limit. The job is
+        deleted if your block succeeds, and stays a dead letter if it fails.
+        """
+        return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead, False)
+
+    put = awaited(twisted_client.Queue.put)
+    wait = awaited(twisted_client.Queue.wait)
+    result = awaited(twisted_client.Queue.result)
+    count = awaited(twisted_client.Queue.count)
+    stats = awaited(twisted_client.Queue.stats)
+    list = awaited(twisted_client.Queue.list)
+    show = awaited(twisted_client.Queue.show)
+    retry = awaited(twisted_client.Queue.retry)
+    retry_all = awaited(twisted_client.Queue.retry_all)
+    cancel = awaited(twisted_client.Queue.cancel)
+    schedules = awaited(twisted_client.Queue.schedules)
+    unschedule = awaited(twisted_client.Queue.unschedule)
+    workers = awaited(twisted_client.Queue.workers)
+
+    def take(
+        self,
+        *,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> AbstractAsyncContextManager[Job]:
+        """Return a context manager that waits for a `Job`, and claims it for its block.
+
+        The job is done when the block ends, and has failed if the block raises an exception. After
+        Ctrl-C or a cancellation, it returns to the queue. See
+        docs/reference/queues.md#write-your-own-worker-loop.
+
+        :param ttl_seconds: the time after which other workers get the job of a crashed worker.
+        :param wait_seconds: how long to wait for a job. ``None`` means for ever.
+        :param on_lost: called without arguments if the job is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises QueueEmpty: if there is no job within `wait_seconds`.
+        :raises LockLost: if another worker has claimed the job.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        loss = Loss(on_lost, cancel)
+        taking = self._twisted().take(
+            ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
+        )
+        return loss.ends_as(taking, Job)
+
+    async def work(
+        self,
+        handle: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        timeout_seconds: Duration | None = None,
+        grace_seconds: Duration = GRACE_SECONDS,
+        until_empty: bool = False,
+        hang_seconds: Duration | None = None,
+        job_scope: Callable[[Job], object] | None = None,
+        raise_errors: bool = False,
+        keep_context: bool = False,
+        empty_context: bool = False,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """Call ``handle(job)`` for each `Job`, until the worker is stopped.
+
+        A job is done when `handle` returns, and has failed if it raises an exception. Failures and
+        outages are logged. The blocking client runs `handle` on other threads. With asyncio or
+        Twisted, it can be a coroutine function, and cancelling this call stops the worker. See
+        docs/guides/workers.md#run-a-worker-in-your-own-program.
+
+        :param concurrency: the number of jobs that run at the same time.
+        :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
+        :param timeout_seconds: a job fails after this time. Its handler is cancelled, unless it
+            runs on a thread.
+        :param grace_seconds: how long running jobs get after a stop, before they are released.
+        :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
+            have blocked all slots for this long. With ``None``, the worker logs an error, and waits
+            for them.
+        :param job_scope: a function from the untyped job to a context manager that surrounds
+            `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
+        :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
+            the worker, and is raised here. This is for tests.
+        :param keep_context: if true, later jobs get the context variables that a plain handler
+            sets. See docs/guides/worker-setup.md#context-variables.
+        :param empty_context: if true, jobs get none of the caller's context variables.
+        :param stop: an event that stops the worker when you set it. Cancelling this call stops the
+            worker too. The worker logs to the ``logging`` logger ``kvtwist``.
+        """
+        options = checked_options(
+            handle,
+            concurrency,
+            ttl_seconds,
+            timeout_seconds,
+            grace_seconds,
+            until_empty,
+            hang_seconds,
+            raise_errors,
+        )
+        handle = scoped(handle, job_scope, is_async=True)
+        _check_stop(stop)
+        source, warn = self._twisted()._source, SharingWarning()
+        variables = TaskVariables(keeps=keep_context, is_empty=empty_context, report=warn)
+        worker = local_worker(
+            source, options, lambda job: start(lambda: handle(Job(job)), variables.new_context())
+        )
+        await work_until_stopped(worker, stop)
+
+    def repeat(
+        self,
+        name: str,
+        schedule: Schedule,
+        value: bytes | str = b"",
+        *,
+        overlap: bool = True,
+        stop: asyncio.Event | None = None,
+    ) -> Coroutine[Any, Any, None]:
+        """Add a job with `value` for each time of a schedule, until this call is stopped.
+
+        Any number of processes can run it, and each time gets exactly one job. Times that pass
+        while none runs share one job. It waits through outages, and you stop it as you stop `work`.
+        See docs/guides/schedules.md.
+
+        :param name: calls with the same name, on the same queue, share their jobs.
+        :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
+            interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param overlap: if false, a time gets no job while the previous job is waiting, delayed or
+            running.
+        :param stop: an event that ends the call when you set it.
+        :raises ValueError: at once, if the expression or the interval is invalid.
+        :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
+            or if the client is closed.
+        """
+        series = checked_series(name, schedule, value, overlap)
+        _check_stop(stop)
+
+        async def run() -> None:  # apart, so that `create_task` cannot hide a bad schedule
+            await work_until_stopped(Scheduler(self._twisted()._source, series), stop)
+
+        return run()
+
+
+def _check_stop(stop: object) -> None:
+    if not isinstance(stop, asyncio.Event | None):
+        raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")
