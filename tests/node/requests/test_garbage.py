@@ -11,7 +11,7 @@ import gc
 from twisted.internet.defer import Deferred, DeferredList
 
 from kvtwist.client import Put
-from kvtwist.node.requests.bulk_requests import KeyRequest
+from kvtwist.node.requests.key_results import KeyRequest
 from kvtwist.node.requests.page_answers import ScanAnswer
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.testing.garbage import uncollected
