@@ -21,19 +21,12 @@ _usual_thresholds: list[tuple[int, int, int]] = []
 
 @contextmanager
 def importing() -> Iterator[None]:
-    """Collect no garbage until the end of this context, or until `end_imports`. Within another
-    such context, it does nothing."""
-    if _usual_thresholds:
-        yield
-        return
+    """Collect no garbage until the end of this context, or until `end_imports`."""
     _usual_thresholds.append(gc.get_threshold())
     gc.set_threshold(_OBJECTS_MAX)
     try:
         yield
     finally:
-        if _usual_thresholds and not gc.get_freeze_count():
-            gc.freeze()  # together these make all objects old, without a look at any
-            gc.unfreeze()
         _collect_as_usual()
 
 

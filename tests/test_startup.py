@@ -21,19 +21,6 @@ usual, frozen = gc.get_threshold(), gc.get_freeze_count()
 with importing():
     run(work)
 """
-FREEZING = """
-import gc
-from kvtwist.startup import importing
-
-with importing():
-    before, many = gc.get_stats()[0]["collections"], [[] for _ in range(10_000)]
-more = [[] for _ in range(10)]
-print(gc.get_stats()[0]["collections"] - before, gc.get_freeze_count())
-gc.freeze()
-with importing():
-    pass
-print(gc.get_freeze_count() > len(many))
-"""
 
 
 class StartupTests(SynchronousTestCase):
@@ -43,18 +30,6 @@ class StartupTests(SynchronousTestCase):
             self.assertGreater(gc.get_threshold(), usual)
         self.assertEqual(gc.get_threshold(), usual)
         self.assertLessEqual(gc.get_freeze_count(), frozen)
-
-    def test_an_import_ends_without_a_collection_and_keeps_a_programs_freeze(self):
-        said = subprocess.check_output([sys.executable, "-c", FREEZING], text=True, timeout=300)
-        self.assertEqual(said, "0 0\nTrue\n")
-
-    def test_an_inner_import_does_not_end_the_outer_one(self):
-        usual = gc.get_threshold()
-        with importing():
-            with importing():
-                pass
-            self.assertGreater(gc.get_threshold(), usual)
-        self.assertEqual(gc.get_threshold(), usual)
 
     def test_a_command_collects_while_it_works(self):
         said = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=300)

@@ -15,52 +15,49 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, cast
 
-from kvtwist.startup import importing
+from twisted.internet.defer import Deferred
 
-with importing():
-    from twisted.internet.defer import Deferred
-
-    from kvtwist.aio.blocks import decorating
-    from kvtwist.aio.calls import awaited, wrapped
-    from kvtwist.aio.recipes import Election, Leader, Lock, Loss, entered
-    from kvtwist.api.operations import checked_bytes
-    from kvtwist.client import (
-        BatchResult,
-        CallReport,
-        Change,
-        Condition,
-        Consistency,
-        Counted,
-        Delete,
-        Duration,
-        Enqueue,
-        Get,
-        HeldLock,
-        Increment,
-        Item,
-        Lease,
-        Mirror,
-        Operation,
-        Put,
-        Record,
-        Registration,
-        Touch,
-        TransactionResult,
-    )
-    from kvtwist.client import Client as TwistedClient
-    from kvtwist.client import Scan as TwistedScan
-    from kvtwist.client import Watch as TwistedWatch
-    from kvtwist.client.batch_types import AsyncioBatch, typed_as
-    from kvtwist.client.lazy import queue_names
-    from kvtwist.client.loop_client import Batches, LoopClient
-    from kvtwist.client.transaction_types import AsyncioTransaction
-    from kvtwist.kv.watching.watch import close_with
-    from kvtwist.recipes.arguments import TTL_SECONDS
-    from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-    from kvtwist.recipes.typed import view as _view
-    from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-    from kvtwist.recipes.typed.forms import Asyncio
-    from kvtwist.recipes.typed.mirror import TypedMirror
+from kvtwist.aio.blocks import decorating
+from kvtwist.aio.calls import awaited, wrapped
+from kvtwist.aio.recipes import Election, Leader, Lock, Loss, entered
+from kvtwist.api.operations import checked_bytes
+from kvtwist.client import (
+    BatchResult,
+    CallReport,
+    Change,
+    Condition,
+    Consistency,
+    Counted,
+    Delete,
+    Duration,
+    Enqueue,
+    Get,
+    HeldLock,
+    Increment,
+    Item,
+    Lease,
+    Mirror,
+    Operation,
+    Put,
+    Record,
+    Registration,
+    Touch,
+    TransactionResult,
+)
+from kvtwist.client import Client as TwistedClient
+from kvtwist.client import Scan as TwistedScan
+from kvtwist.client import Watch as TwistedWatch
+from kvtwist.client.batch_types import AsyncioBatch, typed_as
+from kvtwist.client.lazy import queue_names
+from kvtwist.client.loop_client import Batches, LoopClient
+from kvtwist.client.transaction_types import AsyncioTransaction
+from kvtwist.kv.watching.watch import close_with
+from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
+from kvtwist.recipes.typed import view as _view
+from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.recipes.typed.forms import Asyncio
+from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",

@@ -18,56 +18,53 @@ from collections.abc import Generator, Iterable, Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, cast
 
-from kvtwist.startup import importing
+from twisted.internet.defer import Deferred
 
-with importing():
-    from twisted.internet.defer import Deferred
-
-    from kvtwist.api.operations import checked_bytes
-    from kvtwist.blocking import calls, direct_gets, recent_reads
-    from kvtwist.blocking.blocks import decorating
-    from kvtwist.blocking.calls import blocked, wrapped
-    from kvtwist.blocking.log import thread_log
-    from kvtwist.blocking.recipes import Election, Leader, entered, entered_lock
-    from kvtwist.client import (
-        BatchResult,
-        CallReport,
-        Change,
-        Condition,
-        Consistency,
-        Counted,
-        Delete,
-        Duration,
-        Enqueue,
-        Get,
-        HeldLock,
-        Increment,
-        Item,
-        Lease,
-        Mirror,
-        Operation,
-        Put,
-        Record,
-        Registration,
-        Touch,
-        TransactionResult,
-    )
-    from kvtwist.client import Client as TwistedClient
-    from kvtwist.client import Scan as TwistedScan
-    from kvtwist.client import Watch as TwistedWatch
-    from kvtwist.client.batch_types import BlockingBatch, typed_as
-    from kvtwist.client.json_values import from_json
-    from kvtwist.client.lazy import queue_names
-    from kvtwist.client.loop_client import Batches, LoopClient, described
-    from kvtwist.client.transaction_types import BlockingTransaction
-    from kvtwist.errors import KvtwistError
-    from kvtwist.kv.kv import KeyOrText, unique_keys
-    from kvtwist.kv.watching.watch import Run, close_with
-    from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-    from kvtwist.recipes.typed import view as _view
-    from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-    from kvtwist.recipes.typed.forms import Blocking
-    from kvtwist.recipes.typed.mirror import TypedMirror
+from kvtwist.api.operations import checked_bytes
+from kvtwist.blocking import calls, direct_gets, recent_reads
+from kvtwist.blocking.blocks import decorating
+from kvtwist.blocking.calls import blocked, wrapped
+from kvtwist.blocking.log import thread_log
+from kvtwist.blocking.recipes import Election, Leader, entered, entered_lock
+from kvtwist.client import (
+    BatchResult,
+    CallReport,
+    Change,
+    Condition,
+    Consistency,
+    Counted,
+    Delete,
+    Duration,
+    Enqueue,
+    Get,
+    HeldLock,
+    Increment,
+    Item,
+    Lease,
+    Mirror,
+    Operation,
+    Put,
+    Record,
+    Registration,
+    Touch,
+    TransactionResult,
+)
+from kvtwist.client import Client as TwistedClient
+from kvtwist.client import Scan as TwistedScan
+from kvtwist.client import Watch as TwistedWatch
+from kvtwist.client.batch_types import BlockingBatch, typed_as
+from kvtwist.client.json_values import from_json
+from kvtwist.client.lazy import queue_names
+from kvtwist.client.loop_client import Batches, LoopClient, described
+from kvtwist.client.transaction_types import BlockingTransaction
+from kvtwist.errors import KvtwistError
+from kvtwist.kv.kv import KeyOrText, unique_keys
+from kvtwist.kv.watching.watch import Run, close_with
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
+from kvtwist.recipes.typed import view as _view
+from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.recipes.typed.forms import Blocking
+from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",

@@ -22,14 +22,23 @@ class ImportTests(NodeCase):
         ended = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
         self.assertEqual((ended.stderr, ended.returncode), ("", 0))
 
-    def test_clients_import_neither_raft_nor_queues_and_collect_no_garbage(self):
+    def test_clients_import_neither_raft_nor_queues(self):
+        self.check("import kvtwist.aio, kvtwist.blocking; assert_little()")
+
+    def test_an_import_leaves_the_programs_collector_alone(self):
         for form in ("blocking", "aio"):
             self.check(f"""
-usual, before = gc.get_threshold(), gc.get_stats()[0]["collections"]
+import weakref
+class Cycle:
+    pass
+gc.set_threshold(0)
+cycle = Cycle()
+cycle.itself, alive, thresholds = cycle, weakref.ref(cycle), set()
+del cycle
+sys.addaudithook(lambda *_: thresholds.add(gc.get_threshold()[0]))
 import kvtwist.{form}
-assert gc.get_stats()[0]["collections"] - before < 15  # otherwise over 40
-assert gc.get_threshold() == usual
-assert_little()
+gc.collect(0)
+assert (alive(), thresholds) == (None, {{0}}), (alive(), thresholds)
 """)
 
     def test_kvcli_imports_no_other_commands(self):
