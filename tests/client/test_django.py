@@ -331,6 +331,16 @@ class RequestTests(DjangoCase):
         self.assertEqual(Loud("", {}).get_or_set("a", "x"), "X")
         self.assertEqual(asyncio.run(Loud("", {}).aget_or_set("b", "x")), "X")
 
+    def test_get_or_set_returns_what_a_subclass_has_written_last(self):
+        class Reserving(KvtwistCache):
+            def add(self, key, value, timeout, version):
+                if is_new := super().add(key, "reserved", timeout, version):
+                    self.set(key, value, timeout, version)
+                return is_new
+
+        self.assertEqual(Reserving("", {}).get_or_set("a", "x"), "x")
+        self.assertEqual(asyncio.run(Reserving("", {}).aget_or_set("b", "x")), "x")
+
     def test_a_login(self):
         def log_in():
             session = SessionStore()
