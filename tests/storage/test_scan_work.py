@@ -13,6 +13,7 @@ from kvtwist.core.state.operations import Put
 from kvtwist.core.state.records import NEVER
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.errors import StoreDamaged
+from kvtwist.node.replication.serving import range_reads
 from kvtwist.storage import records
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import RECORD, data_range
@@ -97,6 +98,11 @@ class CountWorkTests(SynchronousTestCase):
         for size, is_cached in ((50, False), (100, True)):
             (page,) = self.pages(records_max=size)
             self.assertEqual(self.node.state.records.ranges.add(ScanRange(), page), is_cached)
+
+    def test_counted_records_fill_a_trip_to_the_stores_thread(self):
+        self.patch(range_reads, "RECORDS_MAX", 100)
+        job = range_reads._Job([(GROUP, ScanRange(records_max=50, counts=True), -1)], [])
+        self.assertEqual(len(range_reads._read_pages(self.node.engine, [job] * 10)), 2)
 
     def test_damage_is_reported_or_harmless(self):
         engine, reported = self.node.engine, 0

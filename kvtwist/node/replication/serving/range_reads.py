@@ -299,7 +299,7 @@ def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
             with engine.view(*job.ends) as view:
                 for id, wanted, unlocked_at in job.pages:
                     pages.append(page := scan_group(view, id, wanted, unlocked_at))
-                    count += len(page.records)
+                    count += len(page.records) + page.unlisted
                     size_bytes += page.data_bytes
                     # A page with more to come but fewer records than wanted has met another limit,
                     # or a lock. It may have cost much more work than its records show.
