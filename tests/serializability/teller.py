@@ -48,8 +48,8 @@ ACTIONS: Final = {
     "outlive": 1,
 }
 """Methods of `Teller`, and their weights."""
-WITH_BURSTS: Final = (*ACTIONS, "hot_transfers", "hot_sales", "reread")
-"""Also those that reach shared commits, and atomic reads of one round."""
+WITH_BURSTS: Final = (*ACTIONS, "hot_transfers", "hot_sales", "reread", "bulk_write")
+"""Also those that reach shared commits, atomic reads of one round, and entries of many writes."""
 EARLY: Final = 0.9
 """A key can expire after this share of its TTL, because clocks drift."""
 
@@ -416,6 +416,28 @@ class Teller:
             )
         )
         await self._send(bank, self._random.choice(("batch", "transaction")), operations)
+
+    async def _bulk_write(self, bank: Bank) -> None:
+        """Each key is an operation of its own. Two of them are in one partition."""
+        is_put, history = self._random.random() < 0.7, bank.history
+        changes = [self._put(bank, key) if is_put else Delete(key) for key in bank.registers]
+        tickets = [history.begin(f"{self._name} bulk", {}, _writes([each])) for each in changes]
+        if is_put:
+            call = self._client.put_many({each.key: each.value for each in changes})
+        else:
+            call = self._client.delete_many(bank.registers)
+        try:
+            results, errors = await self._timed(call), {}
+        except ManyFailed as failed:
+            results, errors = failed.results, failed.errors
+        for each, ticket in zip(changes, tickets, strict=True):
+            if each.key in results:
+                history.answered(ticket, *_effects(bank, [each], [results[each.key]], {}))
+            elif isinstance(error := errors[each.key], NotDone):
+                history.not_done(ticket)
+            elif not isinstance(error, OutcomeUnknown):
+                raise error
+        self._count("bulk write", None, "failed" if errors else "done")
 
     async def _plain_write(self, bank: Bank) -> None:
         key = self._random.choice([*bank.accounts, *bank.registers * 2, bank.lease])

@@ -30,6 +30,7 @@ from zope.interface import provider
 
 from kvtwist.client import Client
 from kvtwist.core.cluster.groups import META
+from kvtwist.core.state.answers import AnsweredEach
 from kvtwist.errors import KvtwistError
 from kvtwist.node.replication.driving.replica import Replica
 from tests.linearizability.history import ABSENT, Kind, Operation
@@ -546,6 +547,8 @@ class Simulation:
             for name, count in machine.disk.counts.items():
                 counts[f"disk: {name}"] += count
         counts["entries"] = sum(len(each.committed) for each in self.ledger.history.values())
+        answers = (one for each in self.ledger.history.values() for one in each.answers.values())
+        counts["entries of many writes"] = sum(isinstance(each, AnsweredEach) for each in answers)
         counts["leaders"] = sum(len(each.leaders) for each in self.ledger.history.values())
         return counts
 

@@ -27,6 +27,7 @@ MINIMUM_PER_RUN = {
     "cache: hits": 1.0,
     "cache: sizes checked": 0.5,
     "entries": 30.0,
+    "entries of many writes": 1.0,
     "leaders": 3.0,
     "fault: crash": 0.1,
     "fault: power_cut": 0.1,

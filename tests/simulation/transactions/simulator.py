@@ -10,6 +10,7 @@ from tests.simulation.transactions.plan import draw
 from tests.simulation.transactions.simulation import TransactionSimulation
 
 MINIMUM_PER_RUN = {
+    "entries of many writes": 0.3,
     "request: transaction: done": 10.0,
     "request: transaction: condition failed": 1.0,
     "request: transaction: not done": 0.5,
