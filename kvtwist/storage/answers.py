@@ -13,7 +13,13 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
-from kvtwist.core.state.answers import WriteAnswer, Written, decode_answer, encode_answer
+from kvtwist.core.state.answers import (
+    WriteAnswer,
+    Written,
+    decode_answer,
+    encode_answer,
+    only_version,
+)
 from kvtwist.core.state.fields import KIND, MalformedBytes, UnknownKind
 from kvtwist.core.state.outcomes import Changed, Unchanged
 from kvtwist.core.state.records import ABSENT
@@ -23,6 +29,7 @@ from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DATA_PREFIX_BYTES
 
 _PACK_KIND: Final = KIND.pack(3, 1)
+_UNCHANGED: Final = Written((Unchanged(),))
 _PACKED: Final = struct.Struct(">QQ")
 """A seq, and the version of its one change; `ABSENT` if it has changed nothing."""
 
@@ -48,8 +55,10 @@ class SavedAnswers:
         packed: list[int] = []
         for seq in sorted(kept - self._seqs):
             answer = answers[seq]
-            if may_pack and (version := _only_version(answer)) is not None:
+            if may_pack and (version := only_version(answer)) is not None:
                 packed += seq, version
+            elif may_pack and answer == _UNCHANGED:
+                packed += seq, ABSENT
             else:
                 self._put(batch, seq, encode_answer(answer))
         if packed:
@@ -65,17 +74,6 @@ class SavedAnswers:
         return self._prefix + seq.to_bytes(8, "big")
 
 
-def _only_version(answer: WriteAnswer) -> int | None:
-    """What a pack has of *answer*; ``None`` if it cannot have it."""
-    if isinstance(answer, Written) and len(answer.results) == 1:
-        result = answer.results[0]
-        if isinstance(result, Changed):
-            return result.version
-        if isinstance(result, Unchanged):
-            return ABSENT
-    return None
-
-
 def read_answers(key: bytes, frame: bytes) -> tuple[int, dict[int, WriteAnswer]]:
     """Decode a session's id, and answers by seq. A pack may have some that are discarded.
 
@@ -88,7 +86,7 @@ def read_answers(key: bytes, frame: bytes) -> tuple[int, dict[int, WriteAnswer]]
             return id, {seq: decode_answer(payload)}
         answers: dict[int, WriteAnswer] = {}
         for each, version in _PACKED.iter_unpack(payload[KIND.size :]):
-            answers[each] = Written((Unchanged() if version == ABSENT else Changed(version),))
+            answers[each] = _UNCHANGED if version == ABSENT else Written((Changed(version),))
         if max(answers, default=None) != seq:
             raise MalformedBytes("a pack is not under the key of its highest seq")
     except (MalformedBytes, UnknownKind, struct.error) as error:

@@ -27,9 +27,9 @@ from kvtwist.core.state.answers import (
     TooManyAnswers,
     UnknownSession,
     Written,
+    only_version,
 )
 from kvtwist.core.state.outcomes import (
-    Changed,
     Counted,
     Mismatch,
     NotNumeric,
@@ -73,16 +73,15 @@ def _found(record: FoundRecord | None) -> Values:
 
 
 def _changed(answer: Answer) -> Values:
-    match answer:
-        case Written((Changed(version),)):
-            return {"version": version}
-    raise error_of(answer)
+    if (version := only_version(answer)) is None:
+        raise error_of(answer)
+    return {"version": version}
 
 
 def _conditional(answer: Answer) -> Values:
+    if (changed := only_version(answer)) is not None:
+        return {"done": True, "version": changed, "value": None}
     match answer:
-        case Written((Changed(version),)):
-            return {"done": True, "version": version, "value": None}
         case Written():  # there was nothing to delete or touch
             return {"done": False, "version": 0, "value": None}
         case NotWritten((Mismatch(_, version, value),)):

@@ -40,6 +40,7 @@ from typing import Final, TypeAlias
 
 from kvtwist.core.state.fields import KIND, FieldReader, MalformedBytes, pack, reader_of
 from kvtwist.core.state.outcomes import (
+    Changed,
     Failure,
     Result,
     encode_outcome,
@@ -241,6 +242,15 @@ Answer: TypeAlias = (
     | Settled
     | Refused
 )
+
+
+def only_version(answer: Answer) -> int | None:
+    """The new version, if *answer* is that of one change. ``match`` is much slower."""
+    if isinstance(answer, Written) and len(answer.results) == 1:
+        result = answer.results[0]
+        if isinstance(result, Changed):
+            return result.version
+    return None
 
 
 def has_written(answer: Answer) -> bool:

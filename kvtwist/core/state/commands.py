@@ -240,6 +240,8 @@ def stored_bytes(command: Logged) -> int:
     """
     if isinstance(command, SinglePut):
         return _RECORD_BYTES + len(command.key) + len(command.value)
+    if isinstance(command, BulkWrite):
+        return sum([stored_bytes(each) for each in command.writes])
     size_bytes = 0
     for each in operations_of(command):
         if isinstance(each, Put):
