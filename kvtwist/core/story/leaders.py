@@ -69,7 +69,7 @@ class ElectionEpisode(Episode):
     """Partitions have elected leaders.
 
     :ivar leaders: by partition.
-    :ivar first: the partitions that had no leader before. Each earlier term had no winner.
+    :ivar first: the term of each partition that had no leader before. No earlier term had a winner.
     :ivar failed: how many elections of a partition had no winner.
     :ivar sentences: by partition and term.
     """
@@ -81,13 +81,27 @@ class ElectionEpisode(Episode):
         super().__init__(at_seconds)
         self._layouts = layouts
         self.leaders: dict[int, str] = {}
-        self.first: set[int] = set()
+        self.first: dict[int, int] = {}
         self.failed: dict[int, int] = {}
         self.sentences: dict[tuple[int, int], Sentence] = {}
 
+    def forget_first(self) -> None:
+        """Keep only the elections that have followed the first one of each partition."""
+        first, self.first = self.first, {}
+        self.sentences = {
+            (partition, term): each
+            for (partition, term), each in self.sentences.items()
+            if term > first.get(partition, 0)
+        }
+        left = {partition for partition, _ in self.sentences}
+        self.leaders = {each: self.leaders[each] for each in left}
+        self.failed = {each: self.failed[each] - (first.get(each, 1) - 1) for each in left}
+
     def text(self) -> str:
         led = _by_node(self.leaders)
-        if self.first == self.leaders.keys() and len(led) > 1:
+        if not led:
+            return ""
+        if self.first.keys() == self.leaders.keys() and len(led) > 1:
             counts = joined([f"{node} leads {len(numbers)}" for node, numbers in led.items()])
             text = f"The partitions have their first leaders: {counts}."
         else:
@@ -187,6 +201,13 @@ class Leaders:
         self._candidates: dict[int, dict[int, dict[str, float]]] = {}
         self._hand_overs: dict[int, HandOver] = {}
         self._silent: dict[str, float] = {}
+        self._election: ElectionEpisode | None = None  # the latest one
+
+    def switched(self, at_seconds: float) -> None:
+        """The layout has changed. A new cluster does that at once, so its first leaders are no
+        news."""
+        if self._election is not None and self._election.is_near(at_seconds):
+            self._election.forget_first()
 
     def led_by(self, node: str, at_seconds: float) -> frozenset[int]:
         """The partitions that *node* leads, or has led until a moment before."""
@@ -279,10 +300,10 @@ class Leaders:
             silent_seconds = self._silent[before.node]
             if max(before.at_seconds, began_seconds - PAUSE_SECONDS) < silent_seconds:
                 began_seconds = min(began_seconds, silent_seconds)
-        election = self._episodes.grow(ElectionEpisode(at_seconds, self._layouts))
+        election = self._election = self._episodes.grow(ElectionEpisode(at_seconds, self._layouts))
         election.note(began_seconds)
         if before is None and len(failed) == term - 1:
-            election.first.add(partition)
+            election.first[partition] = term
         election.leaders[partition] = node
         election.failed[partition] = election.failed.get(partition, 0) + len(failed)
         for of_term, nodes in failed.items():

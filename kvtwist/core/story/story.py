@@ -143,6 +143,7 @@ class Story:
         self._episodes.grow(LayoutSwitch(event.at_seconds, event.fields["groups"], result))
         if event.fields["has_switched"]:
             self._layouts.switched(event.at_seconds, event.fields["groups"] == ONE)
+            self._leaders.switched(event.at_seconds)
             self._episodes.revise()
 
     def _disk(self, event: Event) -> None:

@@ -127,6 +127,22 @@ class StoryTests(SynchronousTestCase):
             ["The partitions have their first leaders: node-1 leads 3 and node-2 leads 1."],
         )
 
+    def test_a_founding_with_a_shared_log(self) -> None:
+        """Its election comes before or after the news of the switch, and is the only one."""
+        for elected_seconds in 1.49, 1.6:
+            events = Events()
+            events.role(0.9, "3", "candidate", 1, 0)
+            events.leads(1.0, "1", 2, 0)
+            events.leads(1.0, "2", 1, 1, 2, 3)
+            if elected_seconds < 1.5:
+                events.leads(elected_seconds, "3", 4, 0, 1, 2, 3)
+            events.add(1.5, "1", "layout", groups="one", has_switched=True, seconds=0.2)
+            if elected_seconds > 1.5:
+                events.leads(elected_seconds, "3", 4, 0, 1, 2, 3)
+            (election,) = [each for each in events.take(3.0) if each.kind == "election"]
+            self.assertEqual(election.text, "node-3 now leads partitions 0 to 3.")
+            self.assertEqual([each[:22] for each in election.details], ["The shared log, term 4"])
+
     def test_a_new_member(self) -> None:
         """It has joined. Only a node that was there before was started again."""
         events = founded()
