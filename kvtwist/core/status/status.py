@@ -397,7 +397,7 @@ class ClusterStatus:
         summary = with_slow_members(summary, slow_members(self.by_name().values()))
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
         summary = with_doubts(summary, self.doubts())
-        summary = with_layout(summary, self.partition_map, self.by_name())
+        summary = with_layout(summary, self.partition_map, verdicts, self.by_name())
         summary = with_unchecked(with_skews(summary, self.skews), self.unchecked())
         summary = with_starved_members(summary, starved_members(self.by_name().values()))
         summary = with_slow_links(summary, slow_links(self.by_name().values()))

@@ -20,11 +20,10 @@ from kvtwist.core.events import Event
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import NEW, Cause, ReplicaHealth, Verdict
-from kvtwist.core.status.layouts import with_layout
 from kvtwist.core.status.links import broken_links, unconnected
 from kvtwist.core.status.rates import Rates
 from kvtwist.core.status.status import ClusterStatus
-from kvtwist.core.status.summary import UP, Summary, election, not_founded, summarize
+from kvtwist.core.status.summary import UP, election, not_founded
 from kvtwist.core.story import StoryItem
 
 Message: TypeAlias = dict[str, Any]
@@ -146,31 +145,12 @@ def view_of(
         },
         verdicts=verdicts,
         cuts=cuts,
-        summary=_summary(status, verdicts, states, rates.slowest_seconds if rates else 0.0),
+        summary=status.summary(verdicts, states, rates.slowest_seconds if rates else 0.0),
         rates=_rates_row(rates) if rates else None,
         details=_details(status),
         is_shared=partition_map.is_shared,
         eviction=_eviction(status, verdicts),
     )
-
-
-def _summary(
-    status: ClusterStatus,
-    verdicts: Sequence[Verdict],
-    states: Mapping[str, str],
-    slowest_seconds: float,
-) -> Summary:
-    """It tells the layout, and that one node leads, only while something works."""
-    partition_map, answers = status.partition_map, status.by_name()
-    assert partition_map is not None
-    if not answers:
-        settings = partition_map.settings
-        return summarize(verdicts, states, settings.replicas, settings.durable)
-    summary = status.summary(verdicts, states, slowest_seconds)
-    if not verdicts or any(each.is_available for each in verdicts):
-        return summary
-    layout = with_layout(Summary("", "", ""), partition_map, answers).more
-    return summary._replace(more=summary.more.replace(layout, "").strip())
 
 
 def _eviction(status: ClusterStatus, verdicts: Sequence[Verdict]) -> Message | None:

@@ -40,6 +40,22 @@ class FirstLayoutTests(LayoutCase):
             self.assertEqual((self.map.is_shared, self.map.layout), (True, groups or "auto"))
             self.assertEqual(self.map.cluster_version, 6)
 
+    def test_the_logs_tell_of_one_election(self):
+        with logged(LogLevel.info) as lines:
+            self.bootstrap()
+            self.run_for(4)
+        elections = [each for each in lines if " leads " in each]
+        self.assertEqual(elections, [f"node-{self.leader()} now leads partitions 0 to 3."])
+
+    def test_status_names_no_leader_without_a_majority(self):
+        self.bootstrap()
+        self.first_write_seconds()
+        self.assertIn("share one Raft log, so one node leads them.", str(self.status()))
+        self.cluster.crash(2)
+        self.cluster.crash(3)
+        self.run_for(2)
+        self.assertIn("All 4 partitions share one Raft log.", str(self.status()))
+
     def test_five_nodes_do_not_wait(self):
         self.bootstrap(5)
         self.assertLess(self.first_write_seconds(), 1)
