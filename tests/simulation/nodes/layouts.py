@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvtwist.core.cluster.cluster_version import EMPTY_VOTERS_SINCE
 from kvtwist.core.cluster.groups import META, SHARED, group_of, is_seal
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Entry
@@ -47,7 +48,8 @@ class LayoutRules:
             self._wrong("replica_id_is_allocated_once", f"{origin} after {before.groups}")
         row, holders = after.groups[SHARED], before.groups[SHARED].members
         heirs = [name for name in holders if row.replica_of(name) not in origin.empty]
-        if 2 * len(heirs) <= len(origin.voters):
+        may_be_empty = before.is_shared and before.cluster_version >= EMPTY_VOTERS_SINCE
+        if 2 * len(heirs) <= len(origin.voters) or (origin.empty and not may_be_empty):
             self._wrong("switch_is_unanimous", f"only {heirs} are heirs in {origin}")
         for number in range(after.settings.partitions):
             for name in heirs:
