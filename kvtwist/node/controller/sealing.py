@@ -133,13 +133,16 @@ class Sealing:
         logged, self.outrun = self.outrun, self._outrun(behind)
         for name in sorted({*self.outrun} - {*logged}):
             _log.warn(
-                "writes have outrun the copy of the shared log for {name}, so each partition gets "
-                "a log of its own",
+                "writes have outrun the copy of the shared log for {name}, so the partitions need "
+                "a log each: see kvcli status",
                 name=name,
             )
-        if self.outrun:  # the switch waits neither for these, nor for the replica of a lost disk
-            row, excused = host.groups[SHARED], (None, *self.outrun)
-            behind = [(each, id) for each, id in behind if row.member_of(id) not in excused]
+        if (
+            self.outrun
+        ):  # the switch waits neither for these, nor for the replicas that they replace
+            row = host.groups[SHARED]
+            heirs = {*row.members}.difference(self.outrun)
+            behind = [(each, id) for each, id in behind if row.member_of(id) in heirs]
         self.is_ready = (
             host.can_switch
             and len(replicas) == len(host.groups) - 1

@@ -42,19 +42,28 @@ class OutrunTests(SynchronousTestCase):
         cluster.found()
         self.first = cluster.nodes[1].cluster.topology
 
-    def decided(self, *replicas, outrun=("node-3",), version=6, reporters=("node-1", "node-2")):
+    def decided(
+        self, *replicas, outrun=("node-3",), version=6, reporters=("node-1", "node-2"), silent=()
+    ):
         voters = (1, "node-1", VOTER), (2, "node-2", VOTER)
         row = Group(SHARED, SEAL, tuple(WantedReplica(*each) for each in (*voters, *replicas)), 9)
         groups = {META: self.first.groups[META], SHARED: row}
         sealed = replace(self.first, groups=groups, cluster_version=version)
         reports = dict.fromkeys(reporters, Sealed(SEAL, 5, 1))
-        return layout.next_step(sealed, Seen(sealed=reports, outrun=outrun))
+        return layout.next_step(
+            sealed, Seen(sealed=reports, outrun=outrun, silent_seconds=dict(silent))
+        )
 
     def test_the_outrun_member_begins_empty(self):
         for replicas in ([(3, "node-3", VOTER)], [(3, None, LEAVING), (4, "node-3", NEW)]):
             after = self.decided(*replicas)
             self.assertEqual([after.is_heir(SHARED, id) for id in (9, 10, 11)], [True, True, False])
             self.assertEqual(decode(encode(after), after.epoch), after)
+
+    def test_it_may_replace_one_silent_member(self):
+        replicas, silent = ((3, "node-4", LEAVING), (4, "node-3", NEW)), {"node-4": 9, "node-5": 9}
+        self.assertEqual(self.decided(*replicas, silent=silent).origin.empty, (11,))
+        self.assertIsNone(self.decided(*replicas, (5, "node-5", LEAVING), silent=silent).origin)
 
     def test_otherwise_all_must_report(self):
         third = 3, "node-3", VOTER

@@ -5,6 +5,8 @@ from itertools import count
 from twisted.internet.task import LoopingCall
 
 from kvtwist.core.cluster.groups import SHARED
+from kvtwist.errors import NotLeader
+from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.log import compaction
 from tests.durable import salvaged_values, shorten_logs
 from tests.node.controller.test_layouts import KEYS, PARTITIONS, LayoutCase
@@ -43,17 +45,22 @@ class OutrunCase(LayoutCase):
     def replace(self):
         self.join(3, replace=True)
 
-    def until_left_empty(self):
-        self.until(lambda: not self.map.is_shared, 30, 0.05)
-        self.assertEqual(self.map.origin.empty, (self.map.groups[SHARED].replica_of("node-3"),))
+    def replace_by_node_4(self):
+        self.join(4)
+        self.run_for(12)
+        self.result(self.client.change_map("remove", "node-3"))
 
-    def assert_recovers(self):
+    def until_left_empty(self, name="node-3"):
+        self.until(lambda: not self.map.is_shared, 30, 0.05)
+        self.assertEqual(self.map.origin.empty, (self.map.groups[SHARED].replica_of(name),))
+
+    def assert_recovers(self, number=3):
         self.until(lambda: self.status()["complete"] == PARTITIONS, 30, 0.5)
         self.until_shared(self.map.layout == "one")
         self.writing.stop()
         self.run_for(3)
         self.assertEqual(self.failed, [])
-        values = salvaged_values(self.cluster.disks[3])
+        values = salvaged_values(self.cluster.disks[number])
         self.assertTrue(all(values[name.encode()] == each for name, each in self.written.items()))
         self.assert_sound()
 
@@ -77,6 +84,40 @@ class SharedTests(OutrunCase):
         self.cluster.start_node(3)
         self.until_left_empty()
         self.assert_recovers()
+
+    def test_another_member_replaces_a_dead_one(self):
+        self.replace_by_node_4()
+        self.until_left_empty("node-4")
+        self.assert_recovers(4)
+
+    def test_the_dead_one_returns_to_a_leader_that_has_missed_the_switch(self):
+        """They were a majority of the shared log, so they could confirm outdated reads."""
+
+        def can_follow(host, topology):
+            return host._name != "node-3" and (topology.is_shared or host._name != "node-1")
+
+        self.patch(ReplicaHost, "can_follow", can_follow)
+        self.replace_by_node_4()
+        self.until_left_empty("node-4")
+        self.writing.stop()
+        self.cluster.start_node(3)
+        self.run_for(10)
+        self.assertTrue(any(self.replicas(each).replica(SHARED).leads for each in (2, 4)))
+        reading = self.replicas(1).partitions[0].read(NAMES[0].encode())
+        self.run_for(1)
+        self.failureResultOf(reading, NotLeader)
+
+    def test_the_dead_one_returns_during_the_seal(self):
+        self.hold_reports(2)
+        self.replace_by_node_4()
+        self.until(lambda: self.map.seal, 30, 0.05)
+        self.cluster.start_node(3)
+        self.until(lambda: self.cluster.nodes[3].cluster.saved.seal)
+        self.status()
+        self.until(lambda: not self.map.seal)
+        self.assertEqual(self.map.groups[SHARED].leaving[0].member, "node-3")
+        self.assertEqual(self.replicas(3).stopped(), {})
+        self.assert_sound()
 
     def test_a_switch_to_each(self):
         self.replace()
