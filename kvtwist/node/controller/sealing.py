@@ -137,9 +137,7 @@ class Sealing:
                 "a log each: see kvcli status",
                 name=name,
             )
-        if (
-            self.outrun
-        ):  # the switch waits neither for these, nor for the replicas that they replace
+        if self.outrun:  # the switch waits neither for these, nor for those that they replace
             row = host.groups[SHARED]
             heirs = {*row.members}.difference(self.outrun)
             behind = [(each, id) for each, id in behind if row.member_of(id) in heirs]
