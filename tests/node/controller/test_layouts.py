@@ -797,7 +797,7 @@ class AutoTests(LayoutCase):
         self.put("large", "")
         self.run_for(8)
         self.assertFalse(self.map.is_shared)
-        self.assertIn("With groups auto, they share one Raft log", str(self.status()))
+        self.assertIn("the partitions share one Raft log after at most", str(self.status()))
         self.until_shared(seconds=4)
 
     def test_it_does_not_wait_when_people_ask(self):
