@@ -428,7 +428,7 @@ def test_a_row_that_is_moved_twice_runs_once(fate, jobs, kvtwist_client):
     if fate == "cancelled":
         assert jobs.cancel(job_id(result))
     elif fate != "waiting":
-        with failing_deletes():
+        with failing_deletes(), pytest.raises(CommandError, match="may be left in the outbox"):
             drain()
     if fate in ("cancelled", "no result", "no mark"):  # as if it had expired
         kvtwist_client.delete(mark if fate == "no mark" else stored_result)
