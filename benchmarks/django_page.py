@@ -206,15 +206,14 @@ def main() -> None:
     add("--rounds", type=int, default=5, choices=range(1, 21), metavar="N")
     add("--processes", type=int, default=1, choices=range(1, 65), metavar="N", help="web ones (1)")
     add("--quiet", action="store_true", help="only two pages a second in each process")
-    add("--production", action="store_true", help="with certificates and one shared log")
+    add("--production", action="store_true", help="with certificates")
     options = parser.parse_args()
     with script(), ExitStack() as stack:
         if why := PostgresqlServer.missing():
             raise Failed(why)
         processes = stack.enter_context(closing(Processes(nodes=0)))
         sql, (server, port) = PostgresqlServer(processes), start_redis(processes, is_durable=False)
-        layout = ["--groups=one"] * options.production
-        nodes = stack.enter_context(Nodes.running(3, *layout, has_tls=options.production))
+        nodes = stack.enter_context(Nodes.running(3, has_tls=options.production))
         cert = {"cert": str(nodes.directory / "admin.pem")} if options.production else {}
         configure({"peers": nodes.peers, **cert}, port, sql.url)
         stack.callback(shared_client().close)
