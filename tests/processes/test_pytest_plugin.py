@@ -71,6 +71,7 @@ mail = kv.queue("mail")
 numbers = kv.typed("number:", int)
 at_import = kv.get("order:1")
 django.conf.settings.configure(
+    KVTWIST_NO_REDIRECT=True,  # or pytest-django's run would be redirected without the plugin
     SECRET_KEY="secret",
     KVTWIST={"peers": os.environ["DOWN"], "cluster_id": "0123abcd"},
     CACHES={
