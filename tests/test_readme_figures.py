@@ -43,11 +43,11 @@ class FigureTests(SynchronousTestCase):
             *("Transaction, 64 in flight", "Atomic read of ten keys"),
         ):
             [ratios] = measured("Throughput", row, word=-1)
-            self.assert_has(ratios[0], ratios[3])
+            self.assert_has(ratios[0], ratios[1])
 
     def test_a_django_page(self):
         for column, word in ((0, 0), (0, 1), (1, 0)):
-            rows = ("The page", "The page in production")
+            rows = ("The page", "The page, compiled")
             self.assert_has(*(measured("A Django page", row, word)[0][column] for row in rows))
 
     def test_the_length(self):
