@@ -5,6 +5,8 @@ because an empty one is never followed.
 """
 
 import asyncio
+from contextlib import ExitStack
+from itertools import product
 from random import Random
 from unittest.mock import patch
 
@@ -100,8 +102,11 @@ class StrayCase(RestoreCase):
         cluster.node_count = len(numbers)
         cluster.network, cluster._start_count = self.network, 1000 * self.cluster_count
         self.stop(*numbers)
-        self.start(cluster, *numbers, founders=founders)
-        self.network.run(2)
+        with ExitStack() as cuts:  # a founder that hears of a running cluster refuses to bootstrap
+            for one, other in product(numbers if founders else (), self.running):
+                cuts.enter_context(self.network.cut(ip_of(one), ip_of(other)))
+            self.start(cluster, *numbers, founders=founders)
+            self.network.run(2)
         self.name(cluster, f"{name}-{self.cluster_count}")
         return cluster
 
