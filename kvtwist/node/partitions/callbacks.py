@@ -3,7 +3,7 @@
 The object is one of these:
 
 * the request of a client (`kvtwist.node.requests.request`),
-* one key of a request with many keys (`kvtwist.node.requests.bulk_requests`),
+* one key of a request with many keys (`kvtwist.node.requests.key_results`),
 * a Deferred (`kvtwist.node.partitions.deferreds`).
 """
 
