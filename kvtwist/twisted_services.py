@@ -8,11 +8,10 @@ back. Pickles that name Twisted's functions still load.
 import copyreg
 from types import FunctionType, MethodType, ModuleType
 
-__all__ = ["ClientService", "IService", "MultiService", "Service"]
+__all__ = ["IService", "MultiService", "Service"]
 
 _before = copyreg.dispatch_table.copy()
 try:
-    from twisted.application.internet import ClientService
     from twisted.application.service import IService, MultiService, Service
 finally:
     for _kind in (FunctionType, MethodType, ModuleType):

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, TypeAlias
 
+from kvtwist import twisted_services as twisted_services  # a stored pickle may import them later
 from kvtwist.api.operations import (
     Condition,
     Consistency,

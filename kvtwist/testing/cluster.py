@@ -18,7 +18,7 @@ from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import AUTO
 from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.ring import partition_of
 from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.service import NodeConfig

@@ -11,7 +11,7 @@ peers = sys.argv[1]
 def loaded(*prefixes):
     return sorted(name for name in sys.modules if name.startswith(prefixes))
 def assert_little(*more):
-    needless = loaded("kvtwist.core.raft", "kvtwist.recipes.queues.source", *more)
+    needless = loaded("kvtwist.core.raft.", "kvtwist.recipes.queues.source", "automat", *more)
     assert not needless, needless
 """
 
@@ -50,6 +50,17 @@ try:
 except SystemExit as end:
     assert not end.code
 assert_little("kvtwist.cli.queues", "kvtwist.cli.cluster", "kvtwist.cli.shell")
+""")
+
+    def test_kvcli_status_imports_no_raft(self):
+        self.check("""
+from kvtwist.cli.main import main
+sys.argv[1:] = f"--peers={peers}", "status"
+try:
+    main()
+except SystemExit as end:
+    assert not end.code
+assert_little()
 """)
 
     def test_the_io_thread_imports_nothing_of_ours(self):

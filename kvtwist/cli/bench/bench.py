@@ -28,7 +28,7 @@ from kvtwist.cli.signals import Interruption
 from kvtwist.client import Client
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.partition_map import PartitionMap
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.text import excerpt
 from kvtwist.errors import KvtwistError, ManyFailed
 

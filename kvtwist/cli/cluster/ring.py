@@ -13,7 +13,7 @@ from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.cluster.placement import arc_start
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.ring import Ring, hash_bytes, tag
 from kvtwist.core.status.health import ReplicaHealth, Verdict
 from kvtwist.core.status.status import partition_object

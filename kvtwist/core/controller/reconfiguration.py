@@ -31,7 +31,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from kvtwist.core.raft.configuration import AddLearner, Change, Configuration, Promote, Remove
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kvtwist.core.cluster.cluster_version import Support
 from kvtwist.core.cluster.groups import NEW, Group, WantedReplica
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from statistics import median_low
 from typing import Final
 
 from kvtwist.core.backoff import backoff
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 SYNC_MS_MIN: Final = 50
 """A faster sync counts as 0 ms."""

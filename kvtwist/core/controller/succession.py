@@ -30,7 +30,7 @@ from itertools import takewhile
 from typing import Final, Literal, TypeAlias
 
 from kvtwist.core.cluster.groups import Group
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 STABLE_TICKS: Final = 40
 """A stable member has been alive and willing for so long."""

@@ -23,7 +23,8 @@ from kvtwist.core.raft.messages import (
     VoteResponse,
 )
 from kvtwist.core.raft.quorum import Election, election
-from kvtwist.core.raft.state import NO_REPLICA, Cause, Leading, Role, RoleChange, State
+from kvtwist.core.raft.state import NO_REPLICA, Cause, Leading, RoleChange, State
+from kvtwist.core.raft_terms import Role
 
 _PASSIVE: Final = (Role.FOLLOWER, Role.PRE_CANDIDATE)
 

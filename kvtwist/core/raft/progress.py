@@ -20,17 +20,9 @@ There are three modes::
 from __future__ import annotations
 
 from collections import deque
-from enum import Enum
 from typing import Final
 
-
-class SendMode(Enum):
-    """How the leader sends entries to a replica: see the module."""
-
-    PROBE = "probe"
-    REPLICATE = "replicate"
-    SNAPSHOT = "snapshot"
-
+from kvtwist.core.raft_terms import SendMode
 
 # A global is faster to look up than a member of an enum.
 PROBE: Final = SendMode.PROBE

@@ -1,6 +1,6 @@
 """Majorities: how many voters are needed, and what they have reached.
 
-All such arithmetic of the package is in this module, so that tests can compare it with a second,
+All such arithmetic builds on `majority`, and is here, so that tests can compare it with a second,
 simple implementation.
 
 Source: D. Ongaro, J. Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014 ("the
@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum
 
+from kvtwist.core.raft_terms import majority
+
 
 class Election(Enum):
     """The result of an election."""
@@ -19,16 +21,6 @@ class Election(Enum):
     WON = "won"
     LOST = "lost"
     UNDECIDED = "undecided"
-
-
-def majority(voters: int) -> int:
-    """The smallest number that is more than half of *voters*.
-
-    :raises ValueError: when there are no voters.
-    """
-    if voters < 1:
-        raise ValueError("a majority needs at least one voter")
-    return voters // 2 + 1
 
 
 def reached_by_majority(reached: Iterable[int]) -> int:

@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from kvtwist.core.raft.configuration import Configuration
 from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES, Entry, EntryKind, total_bytes
 from kvtwist.core.raft.messages import AppendRequest
-from kvtwist.core.raft.progress import Progress, SendMode
+from kvtwist.core.raft.progress import Progress
 from kvtwist.core.raft.quorum import reached_by_majority
 from kvtwist.core.raft.state import Leading, State
+from kvtwist.core.raft_terms import SendMode
 
 
 def append(state: State, leading: Leading, kind: EntryKind, payloads: Sequence[bytes]) -> int:

@@ -38,8 +38,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from kvtwist.core.raft import Role
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import Role, majority
 from kvtwist.core.status.links import Link, LinkFault
 from kvtwist.core.status.replica_status import (
     OUTDATED_SNAPSHOTS_MAX,

@@ -9,8 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvtwist.core.controller.slow_links import DISTANCE_MS_MAX
-from kvtwist.core.raft import Role
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import Role, SendMode
 
 NO_REPLICA = 0
 STALL_MS = 2000

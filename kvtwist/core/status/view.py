@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from kvtwist.core.cluster.groups import ONE
 from kvtwist.core.cluster.topology import ACTIVE
 from kvtwist.core.events import Event
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import NEW, Cause, ReplicaHealth, Verdict
 from kvtwist.core.status.links import broken_links, unconnected

@@ -13,7 +13,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger, LogLevel
 
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.story import StoryItem, StoryLines
 from kvtwist.core.words import names
 from kvtwist.node.events import NodeEvents

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.raft import Raft
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.ticks import TICK_SECONDS
 

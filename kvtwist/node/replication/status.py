@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from kvtwist.core.cluster.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.status.replica_status import (
     STALL_MS,
     FollowerProgress,

@@ -40,7 +40,7 @@ from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.state.commands import encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.logtime import ADVANCE_MS

@@ -540,11 +540,14 @@ class Connection(Protocol):
             notify(reason)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._down(reason)
-        self._requests.cancel()
-        self._calls.lost(self.drop_reason or f"the connection was lost: {reason.getErrorMessage()}")
-        for notify in self._when_lost:
-            notify(reason)
+        try:
+            self._down(reason)
+            self._requests.cancel()
+            lost = f"the connection was lost: {reason.getErrorMessage()}"
+            self._calls.lost(self.drop_reason or lost)
+        finally:  # a link dials again whatever its listeners raise
+            for notify in self._when_lost:
+                notify(reason)
 
     def _report_held_bytes(self) -> None:
         if self._on_held_bytes is None or not self.connected:

@@ -11,7 +11,7 @@ from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller.planner import next_map
 from kvtwist.core.controller.seen import Seen
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 QUIET_SECONDS = 15
 """If no map follows for so long, the plan has ended: joining members are active by then."""

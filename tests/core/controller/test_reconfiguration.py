@@ -13,7 +13,7 @@ from kvtwist.core.controller import reconfiguration
 from kvtwist.core.controller.reconfiguration import HandOverFirst, WaitFor
 from kvtwist.core.raft import AddLearner, Change, Configuration, Promote, Remove
 from kvtwist.core.raft.configuration import changed
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 
 Step: TypeAlias = Change | HandOverFirst | WaitFor | None
 REPLICAS = 6

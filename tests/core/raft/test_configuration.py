@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import AddLearner, Change, Configuration, Demote, Promote, Remove
 from kvtwist.core.raft.configuration import REPLICAS_MAX, changed
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from tests.seeds import scaled
 
 quickly = settings(deadline=None, max_examples=scaled(60))

@@ -27,7 +27,7 @@ from kvtwist.core.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from tests.core.raft.group import (
     BASE,
     PLAIN,

@@ -17,7 +17,7 @@ from kvtwist.core.raft.messages import (
     HeartbeatResponse,
     HigherTerm,
 )
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from tests.core.raft.group import (
     PLAIN,
     Group,

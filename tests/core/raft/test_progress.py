@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.raft.progress import Progress, SendMode
+from kvtwist.core.raft.progress import Progress
+from kvtwist.core.raft_terms import SendMode
 
 
 def probing(next_index: int = 11) -> Progress:

@@ -7,7 +7,8 @@ from itertools import combinations, product
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.raft.quorum import Election, election, majority, reached_by_majority
+from kvtwist.core.raft.quorum import Election, election, reached_by_majority
+from kvtwist.core.raft_terms import majority
 
 SIZES = range(1, 8)
 

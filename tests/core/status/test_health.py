@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Role
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.status.health import (
     STALL_CAUSES,
     UNCONFIRMED,

@@ -11,7 +11,7 @@ from itertools import combinations
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Role
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.status.health import Verdict, judge, judge_in_memory
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.core.status.summary import UP, Summary, not_founded, summarize

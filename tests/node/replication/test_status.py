@@ -7,7 +7,7 @@ from typing import Any
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.raft import Role
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import DiskFull, Unavailable
 from kvtwist.wire.codecs.replica_status import read_replicas

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Role
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.wire.codecs.replica_status import read_replicas, write_replicas
 from tests.seeds import scaled

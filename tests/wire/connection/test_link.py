@@ -572,6 +572,15 @@ class WatchTests(LinkTestCase):
         self.network.run(1.0)
         self.assertEqual(changes, [(False, "it closed the connection"), (True, "")])
 
+    def test_a_listener_that_raises(self) -> None:
+        """The link connects again all the same."""
+        self.link.on_change(lambda link: 1 / (link.connection is not None))
+        self.peer.connections[0].close()
+        with self.assertRaises(ZeroDivisionError):
+            self.network.run(0.02)
+        self.network.run(0.5)
+        self.assertIsNot(self.connected(), self.first)
+
 
 class StopTests(LinkTestCase):
     """T11: a link can be stopped at any moment, and leaves nothing behind."""
@@ -592,6 +601,14 @@ class StopTests(LinkTestCase):
         self.link.start()
         self.network.run(5.5)
         self.assert_stops()
+
+    def test_when_told_of_a_failed_attempt(self) -> None:
+        """A listener stops the link."""
+        stopped: list[Any] = []
+        self.link.on_change(lambda link: link.stop().addBoth(stopped.append))
+        self.link.start()
+        self.network.run(1.0)
+        self.assertEqual((stopped, self.network.timers()), ([None], []))
 
     def test_during_the_handshake(self) -> None:
         """The peer has not answered the `Hello` yet."""

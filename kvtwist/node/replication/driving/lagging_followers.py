@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from kvtwist.core.raft import Raft, Role
 from kvtwist.core.raft.messages import InstallSnapshot
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 from kvtwist.core.status.replica_status import FAILED_SNAPSHOTS_MAX, OUTDATED_SNAPSHOTS_MAX
 from kvtwist.errors import DiskFull, KvtwistError, StorageError, Unavailable
 from kvtwist.node.replication.log.compaction import Compaction

@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.core.raft import Entry, Raft, SnapshotMetadata
 from kvtwist.core.raft.log import total_bytes
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft_terms import SendMode
 
 LOG_ENTRIES_MAX = 2048
 """A log with more entries for each partition of its group is cut to half. A higher limit needs more

@@ -17,7 +17,7 @@ from zlib import crc32
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Restored
-from kvtwist.core.raft.quorum import majority
+from kvtwist.core.raft_terms import majority
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, StoreLocked
 from kvtwist.storage import layout, logs

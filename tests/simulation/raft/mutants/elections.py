@@ -15,7 +15,8 @@ from kvtwist.core.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvtwist.core.raft.state import NO_REPLICA, Cause, Leading, Role, State
+from kvtwist.core.raft.state import NO_REPLICA, Cause, Leading, State
+from kvtwist.core.raft_terms import Role
 from tests.simulation.planting import Patch, instead
 from tests.simulation.raft.mutants.registry import mutant
 

@@ -11,7 +11,8 @@ from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.messages import AppendRequest, Heartbeat, InstallSnapshot
 from kvtwist.core.raft.progress import Progress
 from kvtwist.core.raft.quorum import reached_by_majority
-from kvtwist.core.raft.state import Leading, Role, State
+from kvtwist.core.raft.state import Leading, State
+from kvtwist.core.raft_terms import Role
 from tests.simulation.planting import Patch, instead
 from tests.simulation.raft.mutants.registry import mutant
 
