@@ -100,9 +100,7 @@ class Group:
         changes = any(each.role != VOTER for each in self.replicas)
         object.__setattr__(self, "is_under_way", changes)
         object.__setattr__(self, "_ids", {each.member: each.id for each in running})
-        unheard = LEAVING if is_seal(self.generation) else ""
-        by_id = {each.id: None if each.role == unheard else each.member for each in self.replicas}
-        object.__setattr__(self, "_members", by_id)
+        object.__setattr__(self, "_members", {each.id: each.member for each in self.replicas})
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -124,11 +122,7 @@ class Group:
         return self._ids.get(member)
 
     def member_of(self, replica: int) -> str | None:
-        """The member that has this replica; ``None`` if there is none, or its disk is lost.
-
-        During a seal, a leaving replica counts as lost, so no Raft message reaches or leaves it.
-        Otherwise it could confirm the reads of a leader that has missed the switch.
-        """
+        """The member that has this replica; ``None`` if there is none, or its disk is lost."""
         return self._members.get(replica)
 
     def has_replica(self, replica: int) -> bool:

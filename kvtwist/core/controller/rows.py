@@ -12,6 +12,9 @@ group all get the members of the first.
    gets new ones. The rows with the fewest present voters come first.
 2. **Moves** to the members of the target. They wait while any row lacks a present voter.
 
+**After an outrun copy** of a shared log, its row gets neither. It keeps the voters that it has, so
+that the log can spread out (`kvtwist.core.controller.layout`). Then the partitions move one by one.
+
 **Pace.** A row under way does not change again, unless a wanted replica has failed. `COPIES_MAX`
 limits the copies of each member. A change without a copy has no limit.
 """
@@ -24,7 +27,7 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Final
 
-from kvtwist.core.cluster.groups import LEAVING, META, NEW, ONE, SHARED, Group, WantedReplica
+from kvtwist.core.cluster.groups import LEAVING, META, NEW, ONE, SHARED, VOTER, Group, WantedReplica
 from kvtwist.core.cluster.topology import (
     ACTIVE,
     JOINING,
@@ -34,7 +37,7 @@ from kvtwist.core.cluster.topology import (
     Topology,
     place_groups,
 )
-from kvtwist.core.controller.layout import is_spreading
+from kvtwist.core.controller.layout import must_spread
 from kvtwist.core.controller.seen import Seen
 
 COPIES_MAX: Final = 2
@@ -51,7 +54,9 @@ BLOCKING_SECONDS_MAX: Final = 10
 def next_rows(topology: Topology, seen: Seen) -> list[Group]:
     """The rows that change now, in their new form."""
     target = target_rows(topology, topology.active_members, topology.replicas_in_force)
-    suspect = {group for group, _ in seen.stopped} | ({SHARED} if is_spreading(topology) else set())
+    suspect = {group for group, _ in seen.stopped}
+    if must_spread(topology, seen.was_outrun):
+        suspect.add(SHARED)
     rows = [
         row
         for row in topology.groups.values()
@@ -107,7 +112,7 @@ class _Rows:
             each.state in (JOINING, LOST) and self._can_receive(each.name)
             for each in topology.members
         )
-        self._is_spreading = is_spreading(topology)
+        self._is_spreading = must_spread(topology, seen.was_outrun)
         self._target = target
         self._receiving: Counter[str] = Counter()
         self._sending: dict[str, set[int]] = defaultdict(set)
@@ -193,6 +198,8 @@ class _Rows:
         """The row after its next repair; the same one if it must wait."""
         if not self._seen.has_majority(row):
             return row
+        if self._awaits_switch(row):
+            return self._given_up(row) if row.is_under_way else self._without_blocker(row)
         for each in sorted(row.replicas, key=lambda each: each.role != NEW):
             if self._must_go(row, each):
                 return self._without(row, each)
@@ -247,6 +254,48 @@ class _Rows:
         zones = {self._zones[name] for name in row.members if name != gone}
         free = (name for name in names if row.replica_of(name) is None and self._can_receive(name))
         return sorted(free, key=lambda name: self._zones[name] in zones)
+
+    # -- after an outrun copy -----------------------------------------------------------------
+
+    def _awaits_switch(self, row: Group) -> bool:
+        """Whether *row* is that of an outrun shared log, which can spread out without a copy.
+
+        The switch needs all voters that stay. A leaving one that has just fallen silent may only be
+        restarting, and must not lose its data for that.
+        """
+        seen = self._seen
+        if row.id != SHARED or not self._topology.is_shared or not seen.was_outrun:
+            return False
+        silences = (seen.silent_seconds.get(each.member or "") for each in row.leaving)
+        return all(
+            seen.is_present(row, each) for each in row.replicas if each.role == VOTER
+        ) and all(each is None or each > NEW_REPLICA_SILENT_SECONDS_MAX for each in silences)
+
+    def _given_up(self, row: Group) -> Group:
+        """The row without the new replicas that do not vote yet. Leaving voters that run stay."""
+        voters = self._seen.voters.get(row.id)
+        if not voters:
+            return row
+        learners = [each for each in row.replicas if each.role == NEW and each.id not in voters]
+        if not learners:  # the change ends without a copy
+            return row
+        for each in self._seen.present_voters(row):
+            if each.role == LEAVING and each.member is not None:
+                row = row.with_voter(each.member)
+        for each in learners:
+            row = row.without_voter(each.id)
+        return row
+
+    def _without_blocker(self, row: Group) -> Group:
+        """The row without a voter that blocks the switch. A spare takes its place afterwards.
+
+        Only a row with all its voters loses one, and at least two remain.
+        """
+        blockers = [each for each in row.replicas if self._blocks_switch(row, each.member or "")]
+        is_complete = len(row.voters) >= max(3, self._length(row)) and not self._seen.outrun
+        if len(blockers) == 1 and is_complete and self._free_members(row):
+            return row.without_voter(blockers[0].id)
+        return row
 
     # -- moves --------------------------------------------------------------------------------
 

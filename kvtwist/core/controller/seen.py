@@ -44,6 +44,7 @@ class Seen:
     :ivar first_layout: its ``--groups`` or the default, if the cluster has named no layout yet.
     :ivar awaits_layout: whether the new cluster accepts no write until it shares a log.
     :ivar outrun: the members whose copy of the shared log was outdated when it arrived.
+    :ivar was_outrun: whether there was such a member a short time ago.
     :ivar ready: the members that would soon apply a seal (`kvtwist.core.controller.layout`).
     :ivar sealed: the last report of each member.
     :ivar sealed_seconds: for how long the map has had its seal.
@@ -66,6 +67,7 @@ class Seen:
     first_layout: str = ""
     awaits_layout: bool = False
     outrun: Collection[str] = ()
+    was_outrun: bool = False
     ready: Collection[str] = ()
     sealed: Mapping[str, Sealed] = field(default_factory=dict)
     sealed_seconds: float = 0.0

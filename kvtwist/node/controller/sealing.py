@@ -11,9 +11,10 @@ from twisted.logger import Logger
 from kvtwist.core.cluster.cluster_version import EMPTY_VOTERS_SINCE
 from kvtwist.core.cluster.groups import EACH, META, ONE, SHARED
 from kvtwist.core.controller.layout import (
+    OUTRUN_SECONDS,
     SHARE_AFTER_SECONDS,
     is_small,
-    is_spreading,
+    must_spread,
 )
 from kvtwist.core.controller.seen import Sealed
 from kvtwist.errors import KvtwistError
@@ -45,6 +46,7 @@ class Sealing:
         self._tick = 0
         self._seal = self._changed_tick = 0
         self._small_tick: int | None = None
+        self._outrun_tick: int | None = None
         self._is_shared: bool | None = None
         self._is_syncing = False
         self._hurry_tick = 0
@@ -76,6 +78,11 @@ class Sealing:
         """Whether the last `look` has found too much for one log."""
         return bool(self._layout) and self._small_tick is None
 
+    @property
+    def was_outrun(self) -> bool:
+        """Whether any member has reported an outrun copy in the last `OUTRUN_SECONDS`."""
+        return self._outrun_tick is not None and self._since(self._outrun_tick) < OUTRUN_SECONDS
+
     def _since(self, tick: int) -> float:
         return (self._tick - tick) * TICK_SECONDS
 
@@ -105,10 +112,11 @@ class Sealing:
         if highest is not None and seal == self._seal:
             self.sealed = Sealed(seal, *highest)
 
-    def look(self, limits_bytes: Iterable[int]) -> None:
+    def look(self, limits_bytes: Iterable[int], hears_outrun: bool) -> None:
         """Called regularly.
 
         :param limits_bytes: of all members, as for `is_small`.
+        :param hears_outrun: whether another member reports an outrun copy.
         """
         host = self._host
         before, self._layout = self._layout, host.topology.layout
@@ -129,7 +137,7 @@ class Sealing:
             if not each.raft.has_caught_up(id)
         ]
         lagging = (id for each, id in behind if not each.followers.is_copying_to(id))
-        self.lagging = tuple(lagging) if is_spreading(host.topology) else ()
+        self.lagging = tuple(lagging) if must_spread(host.topology, self.was_outrun) else ()
         logged, self.outrun = self.outrun, self._outrun(behind)
         for name in sorted({*self.outrun} - {*logged}):
             _log.warn(
@@ -137,10 +145,11 @@ class Sealing:
                 "a log each: see kvcli status",
                 name=name,
             )
-        if self.outrun:  # the switch waits neither for these, nor for those that they replace
+        if self.outrun or hears_outrun:
+            self._outrun_tick = self._tick
+        if self.outrun:  # the switch does not wait for these
             row = host.groups[SHARED]
-            heirs = {*row.members}.difference(self.outrun)
-            behind = [(each, id) for each, id in behind if row.member_of(id) in heirs]
+            behind = [(each, id) for each, id in behind if row.member_of(id) not in self.outrun]
         self.is_ready = (
             host.can_switch
             and len(replicas) == len(host.groups) - 1
@@ -150,7 +159,14 @@ class Sealing:
 
     def _outrun(self, behind: Iterable[tuple[Replica, int]]) -> tuple[str, ...]:
         topology = self._host.topology
-        if not topology.is_shared or topology.cluster_version < EMPTY_VOTERS_SINCE:
+        if not topology.is_shared:
             return ()
-        ids = (id for each, id in behind if each.followers.outdated_snapshots(id))
-        return tuple(filter(None, map(topology.groups[SHARED].member_of, ids)))
+        row, has_empty_voters = topology.groups[SHARED], topology.cluster_version >= EMPTY_VOTERS_SINCE
+        ids = (
+            id
+            for each, id in behind
+            if each.followers.outdated_snapshots(id)
+            and id in row.voters
+            and (has_empty_voters or id in each.raft.configuration.learners)
+        )
+        return tuple(filter(None, map(row.member_of, ids)))

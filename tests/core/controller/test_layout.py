@@ -18,6 +18,7 @@ from kvtwist.core.cluster.groups import (
 )
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.controller import layout
+from kvtwist.core.controller.rows import next_rows
 from kvtwist.core.controller.seen import Sealed, Seen
 from tests.durable import DurableCluster
 
@@ -42,28 +43,18 @@ class OutrunTests(SynchronousTestCase):
         cluster.found()
         self.first = cluster.nodes[1].cluster.topology
 
-    def decided(
-        self, *replicas, outrun=("node-3",), version=6, reporters=("node-1", "node-2"), silent=()
-    ):
+    def decided(self, *replicas, outrun=("node-3",), version=6, reporters=("node-1", "node-2")):
         voters = (1, "node-1", VOTER), (2, "node-2", VOTER)
         row = Group(SHARED, SEAL, tuple(WantedReplica(*each) for each in (*voters, *replicas)), 9)
         groups = {META: self.first.groups[META], SHARED: row}
         sealed = replace(self.first, groups=groups, cluster_version=version)
         reports = dict.fromkeys(reporters, Sealed(SEAL, 5, 1))
-        return layout.next_step(
-            sealed, Seen(sealed=reports, outrun=outrun, silent_seconds=dict(silent))
-        )
+        return layout.next_step(sealed, Seen(sealed=reports, outrun=outrun))
 
     def test_the_outrun_member_begins_empty(self):
-        for replicas in ([(3, "node-3", VOTER)], [(3, None, LEAVING), (4, "node-3", NEW)]):
-            after = self.decided(*replicas)
-            self.assertEqual([after.is_heir(SHARED, id) for id in (9, 10, 11)], [True, True, False])
-            self.assertEqual(decode(encode(after), after.epoch), after)
-
-    def test_it_may_replace_one_silent_member(self):
-        replicas, silent = ((3, "node-4", LEAVING), (4, "node-3", NEW)), {"node-4": 9, "node-5": 9}
-        self.assertEqual(self.decided(*replicas, silent=silent).origin.empty, (11,))
-        self.assertIsNone(self.decided(*replicas, (5, "node-5", LEAVING), silent=silent).origin)
+        after = self.decided((3, "node-3", VOTER))
+        self.assertEqual([after.is_heir(SHARED, id) for id in (9, 10, 11)], [True, True, False])
+        self.assertEqual(decode(encode(after), after.epoch), after)
 
     def test_otherwise_all_must_report(self):
         third = 3, "node-3", VOTER
@@ -73,5 +64,45 @@ class OutrunTests(SynchronousTestCase):
             self.decided(third, reporters=["node-1"]),
             self.decided(third, reporters=["node-1"], outrun=["node-2", "node-3"]),
             self.decided((3, "node-4", LEAVING), (4, "node-3", NEW)),
+            self.decided((3, None, LEAVING), (4, "node-3", NEW)),
         ):
             self.assertEqual((after.seal, after.origin), (SEAL, None))
+
+
+class GivenUpTests(SynchronousTestCase):
+    """A copy of the shared log was outrun. Replica *n* is on node-*n*, of four nodes."""
+
+    def setUp(self):
+        cluster = DurableCluster(4, partitions=2)
+        cluster.found()
+        self.first = cluster.nodes[1].cluster.topology
+
+    def next_roles(self, *roles, voters=(1, 2, 3), **seen):
+        replicas = [WantedReplica(id, f"node-{id}", role) for id, role in enumerate(roles, 1)]
+        row = Group(SHARED, 5, tuple(replicas), 9)
+        shared = replace(self.first, groups={META: self.first.groups[META], SHARED: row})
+        rows = next_rows(shared, Seen(was_outrun=True, voters={SHARED: voters}, **seen))
+        after = shared.with_groups(*rows).groups[SHARED]
+        return tuple(each.role for each in sorted(after.replicas))
+
+    def test_the_leaving_voter_stays(self):
+        self.assertEqual(self.next_roles(VOTER, VOTER, LEAVING, NEW), (VOTER, VOTER, NEW, LEAVING))
+
+    def test_a_change_that_needs_no_copy_goes_on(self):
+        roles = VOTER, VOTER, LEAVING, NEW
+        for voters in ((1, 2, 3, 4), (1, 2, 4), ()):
+            self.assertEqual(self.next_roles(*roles, voters=voters), roles)
+
+    def test_a_restart_costs_no_replica(self):
+        roles = VOTER, VOTER, LEAVING, NEW
+        self.assertEqual(self.next_roles(*roles, silent_seconds={"node-3": 30}), roles)
+        after = self.next_roles(*roles, silent_seconds={"node-3": 61})
+        self.assertEqual(after, (VOTER, VOTER, LEAVING, LEAVING))
+
+    def test_a_blocker_goes_only_if_all_others_are_healthy(self):
+        roles, full = (VOTER, VOTER, VOTER), {"node-1": 11}
+        self.assertEqual(self.next_roles(*roles, full_seconds=full), (LEAVING, VOTER, VOTER))
+        self.assertEqual(self.next_roles(VOTER, VOTER, full_seconds=full), (VOTER, VOTER))
+        self.assertEqual(self.next_roles(*roles, full_seconds=full, outrun=["node-2"]), roles)
+        for name in ("node-2", "node-4"):
+            self.assertEqual(self.next_roles(*roles, full_seconds=full | {name: 11}), roles)

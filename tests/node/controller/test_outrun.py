@@ -1,11 +1,14 @@
 """A replica catches up under writes that outrun the copy of a shared log, as it does with each."""
 
+from functools import partial
 from itertools import count
 
 from twisted.internet.task import LoopingCall
 
 from kvtwist.core.cluster.groups import SHARED
-from kvtwist.errors import NotLeader
+from kvtwist.core.controller import rows
+from kvtwist.errors import HasLeft, NotLeader
+from kvtwist.node.controller import controller, sealing
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.log import compaction
 from tests.durable import salvaged_values, shorten_logs
@@ -20,15 +23,19 @@ class OutrunCase(LayoutCase):
     """A copy of everything takes 4 s, in which clients write 1.6 MiB. A leader keeps 1 MiB."""
 
     groups = "auto"
+    has_crashed = True
 
     def setUp(self):
         super().setUp()
         shorten_logs(self, 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 1)
         self.patch(compaction, "CATCH_UP_LOGS_BYTES_MAX", MIB)
+        self.patch(sealing, "OUTRUN_SECONDS", 25)
+        self.patch(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", 10)
         self.result(self.client.change_map("set", "rate", str(MIB)))
         self.result(self.client.change_map("set", "leaders", "node:node-1"))
-        self.cluster.crash(3)
+        if self.has_crashed:
+            self.cluster.crash(3)
         self.written, self.failed = dict.fromkeys(NAMES, bytes(VALUE_BYTES)), []
         self.result(self.client.put_many(self.written))
         self.writing = LoopingCall(self.write, count())
@@ -50,13 +57,33 @@ class OutrunCase(LayoutCase):
         self.run_for(12)
         self.result(self.client.change_map("remove", "node-3"))
 
-    def until_left_empty(self, name="node-3"):
-        self.until(lambda: not self.map.is_shared, 30, 0.05)
-        self.assertEqual(self.map.origin.empty, (self.map.groups[SHARED].replica_of(name),))
+    def until_spread(self, *heirs, empty=()):
+        self.until(lambda: not self.map.is_shared, 60, 0.05)
+        row, origin = self.map.groups[SHARED], self.map.origin
+        numbers = [int(row.member_of(id)[-1]) for id in origin.voters]
+        self.assertEqual(numbers, [*heirs, *empty])
+        self.assertEqual(origin.empty, origin.voters[len(heirs) :])
 
-    def assert_recovers(self, number=3):
-        self.until(lambda: self.status()["complete"] == PARTITIONS, 30, 0.5)
-        self.until_shared(self.map.layout == "one")
+    def until_left_empty(self):
+        self.cluster.start_node(3)
+        self.until_spread(1, 2, empty=[3])
+
+    def assert_recovers(self, number=3, drained=None):
+        """The layout does not change until that node has all its replicas."""
+
+        def has_moved():
+            groups = [*map(self.map.row_of, range(PARTITIONS))]
+            return all(row.replica_of(f"node-{number}") and not row.is_under_way for row in groups)
+
+        origin = self.map.origin
+        self.until(lambda: has_moved() and self.status()["complete"] == PARTITIONS, 40, 0.5)
+        self.assertEqual(self.map.origin, origin)
+        if drained:
+            errors, name = self.cluster.fatal_errors, f"node-{drained}"
+            self.until(lambda: name in errors, step=0.1)
+            self.assertIsInstance(errors.pop(name), HasLeft)
+            self.cluster.crash(drained)
+        self.until_shared(self.map.layout == "one", 30)
         self.writing.stop()
         self.run_for(3)
         self.assertEqual(self.failed, [])
@@ -76,18 +103,17 @@ class EachTests(OutrunCase):
 class SharedTests(OutrunCase):
     def test_a_replaced_node(self):
         self.replace()
-        self.until_left_empty()
+        self.until_spread(1, 2)
         self.assert_recovers()
 
     def test_a_voter_that_was_away(self):
         self.want("one")
-        self.cluster.start_node(3)
         self.until_left_empty()
         self.assert_recovers()
 
     def test_another_member_replaces_a_dead_one(self):
         self.replace_by_node_4()
-        self.until_left_empty("node-4")
+        self.until_spread(1, 2)
         self.assert_recovers(4)
 
     def test_the_dead_one_returns_to_a_leader_that_has_missed_the_switch(self):
@@ -98,35 +124,21 @@ class SharedTests(OutrunCase):
 
         self.patch(ReplicaHost, "can_follow", can_follow)
         self.replace_by_node_4()
-        self.until_left_empty("node-4")
+        self.until_spread(1, 2)
         self.writing.stop()
         self.cluster.start_node(3)
         self.run_for(10)
-        self.assertTrue(any(self.replicas(each).replica(SHARED).leads for each in (2, 4)))
         reading = self.replicas(1).partitions[0].read(NAMES[0].encode())
         self.run_for(1)
         self.failureResultOf(reading, NotLeader)
 
-    def test_the_dead_one_returns_during_the_seal(self):
-        self.hold_reports(2)
-        self.replace_by_node_4()
-        self.until(lambda: self.map.seal, 30, 0.05)
-        self.cluster.start_node(3)
-        self.until(lambda: self.cluster.nodes[3].cluster.saved.seal)
-        self.status()
-        self.until(lambda: not self.map.seal)
-        self.assertEqual(self.map.groups[SHARED].leaving[0].member, "node-3")
-        self.assertEqual(self.replicas(3).stopped(), {})
-        self.assert_sound()
-
     def test_a_switch_to_each(self):
         self.replace()
         self.want("each")
-        self.until_left_empty()
+        self.until_spread(1, 2)
         self.assert_recovers()
 
     def test_the_empty_voter_makes_a_majority(self):
-        self.replace()
         self.until_left_empty()
         self.until_shared(False)
         self.writing.stop()
@@ -151,3 +163,63 @@ class SharedTests(OutrunCase):
         self.run_for(3)
         self.assertIn(note, str(self.status()["notes"]))
         self.assertTrue(self.map.is_shared)
+
+
+class Version5Tests(OutrunCase):
+    def found(self):
+        self.cluster.start_node = partial(self.cluster.start_node, cluster_version_max=5)
+        super().found()
+
+    def test_a_replaced_node(self):
+        self.replace()
+        self.until_spread(1, 2)
+        self.assert_recovers()
+        self.assertEqual(self.map.cluster_version, 5)
+
+
+class DrainTests(OutrunCase):
+    """node-4 takes the place of a node that runs."""
+
+    groups = "one"
+    has_crashed = False
+
+    def drain(self, number=3):
+        self.join(4)
+        self.run_for(1)
+        self.until(lambda: "node-4" in self.map.active, step=0.1)
+        self.result(self.client.change_map("decommission", f"node-{number}"))
+
+    def test_it_keeps_its_replica_until_the_switch(self):
+        self.drain()
+        self.until_spread(1, 2, 3)
+        self.assert_recovers(4, drained=3)
+
+    def test_the_leader(self):
+        self.drain(1)
+        self.until_spread(1, 2, 3)
+        self.assert_recovers(4, drained=1)
+
+    def test_a_slow_disk_that_reports_in_time(self):
+        self.patch(controller, "too_slow", lambda _: {"node-3"})
+        self.want("each")
+        self.join(4)
+        self.until_spread(1, 2, 3)
+
+    def test_a_node_that_never_reports(self):
+        self.hold_reports(3)
+        self.drain()
+        self.until_spread(1, 2)
+        self.assert_recovers(4, drained=3)
+
+
+class GrowthTests(OutrunCase):
+    """Two new replicas are added at once."""
+
+    size = 1
+    has_crashed = False
+
+    def test_from_one_replica_to_three(self):
+        self.join(2)
+        self.join(3)
+        self.until_spread(1)
+        self.assert_recovers()

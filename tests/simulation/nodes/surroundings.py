@@ -18,7 +18,7 @@ from kvtwist.core.state import changes
 from kvtwist.kv.sending import runner
 from kvtwist.kv.watching import watch_polls
 from kvtwist.names import Names
-from kvtwist.node.controller import controller, reconfiguration
+from kvtwist.node.controller import controller, reconfiguration, sealing
 from kvtwist.node.eviction import durable, evictor
 from kvtwist.node.partitions import reader
 from kvtwist.node.replication.driving import multiraft, recovery, replica
@@ -77,6 +77,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(layout, "RETRY_SECONDS", instead(0.5))
         patch.replace(layout, "RETRY_SECONDS_MAX", instead(2.0))
         patch.replace(layout, "SHARE_AFTER_SECONDS", instead(1.0))
+        patch.replace(sealing, "OUTRUN_SECONDS", instead(3.0))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
         patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))
         patch.replace(controller, "BALANCE_TICKS", instead(plan.look_ticks))
