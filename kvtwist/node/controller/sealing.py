@@ -161,7 +161,10 @@ class Sealing:
         topology = self._host.topology
         if not topology.is_shared:
             return ()
-        row, has_empty_voters = topology.groups[SHARED], topology.cluster_version >= EMPTY_VOTERS_SINCE
+        row, has_empty_voters = (
+            topology.groups[SHARED],
+            topology.cluster_version >= EMPTY_VOTERS_SINCE,
+        )
         ids = (
             id
             for each, id in behind

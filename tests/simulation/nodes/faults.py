@@ -713,6 +713,18 @@ class Nemesis:
         self.operator.switch_layout()
         self._in(2 * self._plan.switch_seconds * self._random.random(), self._switch_layout)
 
+    def _outrun_copy(self) -> None:
+        """A node misses writes, and returns with a disk so slow that they outrun its snapshots.
+        A blow hits the switch that follows. No seed draws this fault."""
+        machine = self._random.choice(self._members())
+        self._note("outrun_copy", machine.name)
+        if machine.is_up:
+            self._down(machine, 1.0)
+        machine.disk.slow_seconds = 0.1
+        self._in(6.0, partial(setattr, machine.disk, "slow_seconds", 0.0))
+        if self._plan.faults:
+            self._switch_aim = self._random.choice(SWITCH_STEPS)
+
     def _disturb_switch(self, name: str, step: str) -> None:
         """Hit the node that does a step, or another one: at once, or soon after."""
         random, plan = self._random, self._plan

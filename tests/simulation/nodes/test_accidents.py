@@ -73,6 +73,21 @@ class AccidentTests(RunCase):
             counts = self.counts(seed, "client_crash", **plan)
             self.assertGreater(counts["fault: lone_host: choice"], 0)
 
+    def test_a_switch_with_an_empty_voter(self):
+        """In about one seed of six, the outrun node catches up in time to report."""
+        short_logs = {"log_entries_max": 4, "log_held_times": 1, "catch_up_bytes": 0}
+        load = {"clients": 1, "think_seconds": 0.03, "chaos_seconds": 9.0}
+        cluster = {
+            "groups": "one",
+            "partitions": 2,
+            "look_ticks": 2,
+            "snapshot_piece_bytes": 1 << 18,
+        }
+        faults = {"faults": ("client_crash",), "fault_seconds": 2.0, "once": ("outrun_copy",)}
+        plans = (Plan(seed, **short_logs, **load, **cluster, **faults) for seed in range(3))
+        runs = [*map(self.counts_of, plans)]
+        self.assertTrue(any(each["layout: spread with an empty voter"] for each in runs))
+
     def test_a_disk_that_stays_slow(self):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s
         self.assertEqual(counts["fault: lasting: slow_disk"], 1)
