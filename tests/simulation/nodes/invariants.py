@@ -339,8 +339,7 @@ class Inspector:
         is_switch = self.topology is not None and self.topology.origin != topology.origin
         if is_switch:  # heirs run, whatever became of the replicas before them
             self.counts[f"layout: {'shared' if topology.is_shared else 'spread'}"] += 1
-            if topology.origin and topology.origin.empty:
-                self.counts["layout: spread with an empty voter"] += 1
+            self.counts["layout: empty voters"] += len(topology.origin.empty)
             self.broken, self.at_risk = {META: self.broken.get(META, set())}, self.at_risk & {META}
         elif self.topology is not None and self.topology.seal not in (0, topology.seal):
             self.counts["layout: cancelled"] += 1

@@ -86,7 +86,7 @@ class AccidentTests(RunCase):
         faults = {"faults": ("client_crash",), "fault_seconds": 2.0, "once": ("outrun_copy",)}
         plans = (Plan(seed, **short_logs, **load, **cluster, **faults) for seed in range(3))
         runs = [*map(self.counts_of, plans)]
-        self.assertTrue(any(each["layout: spread with an empty voter"] for each in runs))
+        self.assertTrue(any(each["layout: empty voters"] for each in runs))
 
     def test_a_disk_that_stays_slow(self):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s
