@@ -199,7 +199,7 @@ class _Rows:
         if not self._seen.has_majority(row):
             return row
         if self._awaits_switch(row):
-            return self._given_up(row) if row.is_under_way else self._without_blocker(row)
+            return self._given_up(row) if row.is_under_way else row
         for each in sorted(row.replicas, key=lambda each: each.role != NEW):
             if self._must_go(row, each):
                 return self._without(row, each)
@@ -284,17 +284,6 @@ class _Rows:
                 row = row.with_voter(each.member)
         for each in learners:
             row = row.without_voter(each.id)
-        return row
-
-    def _without_blocker(self, row: Group) -> Group:
-        """The row without a voter that blocks the switch. A spare takes its place afterwards.
-
-        Only a row with all its voters loses one, and at least two remain.
-        """
-        blockers = [each for each in row.replicas if self._blocks_switch(row, each.member or "")]
-        is_complete = len(row.voters) >= max(3, self._length(row)) and not self._seen.outrun
-        if len(blockers) == 1 and is_complete and self._free_members(row):
-            return row.without_voter(blockers[0].id)
         return row
 
     # -- moves --------------------------------------------------------------------------------

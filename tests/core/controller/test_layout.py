@@ -99,10 +99,6 @@ class GivenUpTests(SynchronousTestCase):
         after = self.next_roles(*roles, silent_seconds={"node-3": 61})
         self.assertEqual(after, (VOTER, VOTER, LEAVING, LEAVING))
 
-    def test_a_blocker_goes_only_if_all_others_are_healthy(self):
-        roles, full = (VOTER, VOTER, VOTER), {"node-1": 11}
-        self.assertEqual(self.next_roles(*roles, full_seconds=full), (LEAVING, VOTER, VOTER))
-        self.assertEqual(self.next_roles(VOTER, VOTER, full_seconds=full), (VOTER, VOTER))
-        self.assertEqual(self.next_roles(*roles, full_seconds=full, outrun=["node-2"]), roles)
-        for name in ("node-2", "node-4"):
-            self.assertEqual(self.next_roles(*roles, full_seconds=full | {name: 11}), roles)
+    def test_a_voter_that_blocks_the_switch_keeps_its_replica(self):
+        roles = VOTER, VOTER, VOTER
+        self.assertEqual(self.next_roles(*roles, full_seconds={"node-1": 11}), roles)

@@ -205,12 +205,6 @@ class DrainTests(OutrunCase):
         self.join(4)
         self.until_spread(1, 2, 3)
 
-    def test_a_node_that_never_reports(self):
-        self.hold_reports(3)
-        self.drain()
-        self.until_spread(1, 2)
-        self.assert_recovers(4, drained=3)
-
 
 class GrowthTests(OutrunCase):
     """Two new replicas are added at once."""
