@@ -43,8 +43,11 @@ def _exposing(*paths):
     names = {name for each in map(Path, paths) for name in (each, each.resolve())}
     for handle, path in enumerate(sorted(names), 3):
         if closed := [each for each in path.parents if not each.stat().st_mode & 0o001]:
-            opens.append(f"exec {handle}<'{path}'")
             hides.add(f"mount -t tmpfs -o mode=755 none '{closed[-1]}'")
+            if path.is_symlink():  # a Python that is only linked from a home is not in it
+                binds.append(f"mkdir -p '{path.parent}'; ln -s '{path.resolve()}' '{path}'")
+                continue
+            opens.append(f"exec {handle}<'{path}'")
             binds.append(f"mkdir -p '{path}'; mount -c --bind /proc/self/fd/{handle} '{path}'")
     return "\n".join((*opens, *hides, *binds))
 
