@@ -14,7 +14,7 @@ from typing import Final
 
 from kvtwist.core.cluster.groups import SHARED
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.core.controller.layout import SEALED_SECONDS_MAX, must_spread
+from kvtwist.core.controller.layout import SEALED_SECONDS_MAX, is_spreading
 from kvtwist.core.controller.seen import Seen
 from kvtwist.core.controller.slow_disks import SLOW_FACTOR
 
@@ -45,7 +45,7 @@ class Blockers:
         :param lagging: the members that do not keep up with the leader of the shared log.
         """
         row = topology.groups[SHARED]
-        if not must_spread(topology, seen.was_outrun) or row.is_under_way:
+        if not is_spreading(topology) or row.is_under_way:
             self._late, self._spans = set(), {}
             return {}
         if seen.sealed_seconds > SEALED_SECONDS_MAX:

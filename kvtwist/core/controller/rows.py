@@ -12,8 +12,9 @@ group all get the members of the first.
    gets new ones. The rows with the fewest present voters come first.
 2. **Moves** to the members of the target. They wait while any row lacks a present voter.
 
-**After an outrun copy** of a shared log, its row gets neither. It keeps the voters that it has, so
-that the log can spread out (`kvtwist.core.controller.layout`). Then the partitions move one by one.
+**After an outrun copy** of a shared log, its row gets no repair and no move. It keeps the voters that
+run, so that the log can spread out (`kvtwist.core.controller.layout`). Then the partitions move one
+by one.
 
 **Pace.** A row under way does not change again, unless a wanted replica has failed. `COPIES_MAX`
 limits the copies of each member. A change without a copy has no limit.
@@ -37,7 +38,7 @@ from kvtwist.core.cluster.topology import (
     Topology,
     place_groups,
 )
-from kvtwist.core.controller.layout import must_spread
+from kvtwist.core.controller.layout import is_spreading
 from kvtwist.core.controller.seen import Seen
 
 COPIES_MAX: Final = 2
@@ -54,9 +55,7 @@ BLOCKING_SECONDS_MAX: Final = 10
 def next_rows(topology: Topology, seen: Seen) -> list[Group]:
     """The rows that change now, in their new form."""
     target = target_rows(topology, topology.active_members, topology.replicas_in_force)
-    suspect = {group for group, _ in seen.stopped}
-    if must_spread(topology, seen.was_outrun):
-        suspect.add(SHARED)
+    suspect = {group for group, _ in seen.stopped} | ({SHARED} if is_spreading(topology) else set())
     rows = [
         row
         for row in topology.groups.values()
@@ -97,6 +96,7 @@ class _Rows:
     :ivar _full: the members whose disks stay full. No copy to them can end.
     :ivar _has_newcomer: whether a member has just come, or has come back. Moves wait until it is
         active. So two joins become one move.
+    :ivar _is_outrun: whether the log is shared, and writes have lately outrun a copy of it.
     :ivar _receiving: how many partitions are being copied to each member.
     :ivar _sending: the groups whose leaders send copies, by member.
     """
@@ -112,7 +112,8 @@ class _Rows:
             each.state in (JOINING, LOST) and self._can_receive(each.name)
             for each in topology.members
         )
-        self._is_spreading = must_spread(topology, seen.was_outrun)
+        self._is_spreading = is_spreading(topology)
+        self._is_outrun = topology.is_shared and seen.was_outrun
         self._target = target
         self._receiving: Counter[str] = Counter()
         self._sending: dict[str, set[int]] = defaultdict(set)
@@ -161,6 +162,7 @@ class _Rows:
         return not has_one_copy and not (
             self._has_newcomer
             or self._is_spreading  # a move would copy all partitions
+            or self._is_outrun
             or any(topology.has_replicas(name) for name in self._seen.silent_seconds)
             or any(self._present_voters(row) < self._length(row) for row in unsound)
         )
@@ -264,7 +266,7 @@ class _Rows:
         restarting, and must not lose its data for that.
         """
         seen = self._seen
-        if row.id != SHARED or not self._topology.is_shared or not seen.was_outrun:
+        if row.id != SHARED or not self._is_outrun:
             return False
         silences = (seen.silent_seconds.get(each.member or "") for each in row.leaving)
         return all(

@@ -14,7 +14,7 @@ from kvtwist.core.controller.layout import (
     OUTRUN_SECONDS,
     SHARE_AFTER_SECONDS,
     is_small,
-    must_spread,
+    is_spreading,
 )
 from kvtwist.core.controller.seen import Sealed
 from kvtwist.errors import KvtwistError
@@ -137,7 +137,7 @@ class Sealing:
             if not each.raft.has_caught_up(id)
         ]
         lagging = (id for each, id in behind if not each.followers.is_copying_to(id))
-        self.lagging = tuple(lagging) if must_spread(host.topology, self.was_outrun) else ()
+        self.lagging = tuple(lagging) if is_spreading(host.topology) else ()
         logged, self.outrun = self.outrun, self._outrun(behind)
         for name in sorted({*self.outrun} - {*logged}):
             _log.warn(
@@ -158,18 +158,18 @@ class Sealing:
         )
 
     def _outrun(self, behind: Iterable[tuple[Replica, int]]) -> tuple[str, ...]:
+        """The wanted replicas that a switch can do without. A learner leaves the row before it. A
+        voter begins empty, which older cluster versions do not allow."""
         topology = self._host.topology
         if not topology.is_shared:
             return ()
-        row, has_empty_voters = (
-            topology.groups[SHARED],
-            topology.cluster_version >= EMPTY_VOTERS_SINCE,
-        )
+        row = topology.groups[SHARED]
+        allows_empty_voters = topology.cluster_version >= EMPTY_VOTERS_SINCE
         ids = (
             id
             for each, id in behind
             if each.followers.outdated_snapshots(id)
             and id in row.voters
-            and (has_empty_voters or id in each.raft.configuration.learners)
+            and (allows_empty_voters or id in each.raft.configuration.learners)
         )
         return tuple(filter(None, map(row.member_of, ids)))

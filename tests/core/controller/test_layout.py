@@ -10,6 +10,7 @@ from kvtwist.core.cluster.groups import (
     LEAVING,
     META,
     NEW,
+    ONE,
     SEAL,
     SHARED,
     VOTER,
@@ -75,7 +76,7 @@ class GivenUpTests(SynchronousTestCase):
     def setUp(self):
         cluster = DurableCluster(4, partitions=2)
         cluster.found()
-        self.first = cluster.nodes[1].cluster.topology
+        self.first = replace(cluster.nodes[1].cluster.topology, layout=ONE)
 
     def next_roles(self, *roles, voters=(1, 2, 3), **seen):
         replicas = [WantedReplica(id, f"node-{id}", role) for id, role in enumerate(roles, 1)]
@@ -102,3 +103,8 @@ class GivenUpTests(SynchronousTestCase):
     def test_a_voter_that_blocks_the_switch_keeps_its_replica(self):
         roles = VOTER, VOTER, VOTER
         self.assertEqual(self.next_roles(*roles, full_seconds={"node-1": 11}), roles)
+
+    def test_no_copy_begins_while_a_voter_restarts(self):
+        roles = VOTER, VOTER, VOTER
+        seen = {"full_seconds": {"node-1": 11}, "silent_seconds": {"node-2": 5}}
+        self.assertEqual(self.next_roles(*roles, **seen), roles)
