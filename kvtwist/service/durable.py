@@ -179,7 +179,7 @@ def assemble(
             commands.BackupDone: reports.backup_done,
         },
         reports=Reports(
-            lambda: reports.status() | {"spread_bytes": limits.shared_log_bytes_max},
+            lambda: reports.status() | controller.status(),
             host.figures,
             host.describe,
             host.trouble,

@@ -299,6 +299,7 @@ class CommandTests(SynchronousTestCase):
                     "is_disk_overloaded?", "slow_record_us?", "spread_bytes?", "flapping?",
                     "open_read_ms?", "slow_links?", "evictable_bytes_max?", "evictable_bytes?",
                     "evicted_keys?", "evicted_oversized_keys?", "has_seen_evictable_keys?",
+                    "was_outrun?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],

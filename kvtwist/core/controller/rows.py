@@ -12,9 +12,9 @@ group all get the members of the first.
    gets new ones. The rows with the fewest present voters come first.
 2. **Moves** to the members of the target. They wait while any row lacks a present voter.
 
-**After an outrun copy** of a shared log, its row gets no repair and no move. It keeps the voters that
-run, so that the log can spread out (`kvtwist.core.controller.layout`). Then the partitions move one
-by one.
+**After an outrun copy** of a shared log, its row gets no repair and no move. It keeps the voters
+that run, so that the log can spread out (`kvtwist.core.controller.layout`). Then the partitions
+move one by one.
 
 **Pace.** A row under way does not change again, unless a wanted replica has failed. `COPIES_MAX`
 limits the copies of each member. A change without a copy has no limit.

@@ -162,7 +162,22 @@ class SharedTests(OutrunCase):
         self.assertNotIn(note, str(self.status()["notes"]))
         self.run_for(3)
         self.assertIn(note, str(self.status()["notes"]))
+        self.assertRegex(str(self.status()["notes"]), "the switch waits until .* is not paused")
         self.assertTrue(self.map.is_shared)
+
+    def test_a_switch_that_fails_after_the_move_is_given_up(self):
+        """No copy is left that status could describe. Later the move begins again."""
+        held = self.hold_reports(2)
+        self.replace()
+        self.until(lambda: self.map.seal, 30, 0.1)
+        self.run_for(3)
+        self.assertEqual(self.map.groups[SHARED].members, ("node-1", "node-2"))
+        note = "writes have outrun a copy of the shared Raft log: the switch waits"
+        self.assertIn(note, str(self.status()["notes"]))
+        self.until(lambda: self.map.groups[SHARED].replica_of("node-3"), 30, 0.5)
+        held.clear()
+        self.until_spread(1, 2)
+        self.assertNotIn(note, str(self.status()["notes"]))
 
 
 class Version5Tests(OutrunCase):
