@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 from random import randrange
-from time import monotonic
+from time import monotonic, time_ns
 
 from harness.generator import KEY_FORMAT
 from harness.machine import take_peak_rss_bytes
@@ -31,7 +31,8 @@ def write_backup(path: Path, count: int, value_bytes: int, has_ttls: bool) -> No
     for key in map(KEY_FORMAT.__mod__, range(count)):
         partitions[partition_of(key, PARTITIONS)].append(key)
     with path.open("wb") as file:
-        writer = BackupWriter(file, BackupHeader("0" * 32, PARTITIONS, 3, 64, 1, "0"))
+        now_ms = time_ns() // 1_000_000  # a restore subtracts the backup's age from the TTLs
+        writer = BackupWriter(file, BackupHeader("0" * 32, PARTITIONS, 3, 64, now_ms, "0"))
         for number, keys in enumerate(partitions):
             records = [(key, (os.urandom(value_bytes), 1, expiry_ms())) for key in keys]
             writer.write(number, 1, Snapshot(StateView(1, 1, 1, 0, [], records)).chunks())

@@ -23,7 +23,7 @@ from tests.processes.layouts import found_with_layout, wait_until_shared
 from tests.releases import of_last
 
 READS = """
-import sys, zlib
+import re, sys, zlib
 from kvtwist.blocking import Client, Get
 kv = Client(sys.argv[1], timeout_seconds=20)
 reads = kv.get_many, lambda keys: kv.transaction(*map(Get, keys))
@@ -33,7 +33,7 @@ for keys in ["1234x1", "9"] * 30 + ["abc", "abcde", ["k" * 5000, "1"], [""]]:
         try:
             print(zlib.crc32(repr(read([*keys])).encode()))
         except Exception as error:
-            print(repr(error))
+            print(re.sub("k{20,}[^ :]*", "k", repr(error)))  # only this release cuts a long key
 """
 
 
