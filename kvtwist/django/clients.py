@@ -14,25 +14,14 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.blocking import Client
+from kvtwist.blocking.backend_client import BackendClient
 from kvtwist.client import redirects
 from kvtwist.client.client import PEERS_VARIABLE
-from kvtwist.client.redirects import Redirect
 from kvtwist.errors import ConfigurationError
 
 OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id", "on_call")
 
 _clients: dict[str, Client] = {}
-
-
-class _BackendClient(Client):
-    """A client that uses the temporary cluster of tests, whichever the settings name."""
-
-    def _is_redirected_by(self, redirect: Redirect) -> bool:
-        # Settings that name the test cluster come from a test that applies its prefix itself.
-        return super()._is_redirected_by(redirect) or {*self._peers}.isdisjoint(redirect.peers)
-
-    def _redirect_of_django(self) -> Redirect | None:
-        return None if redirects.active else redirects.in_django_tests(None)
 
 
 def site_prefix() -> str:
@@ -76,7 +65,7 @@ def shared_client(**overrides: Any) -> Client:
                 'the setting KVTWIST = {"peers": ":8001"}'
             )
         try:
-            _clients.setdefault(name, _BackendClient(**options))  # another thread may be faster
+            _clients.setdefault(name, BackendClient(**options))  # another thread may be faster
         except (ConfigurationError, TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the setting KVTWIST or CACHES: {error}") from error
     return _clients[name]

@@ -94,7 +94,7 @@ class Attempt:
             on_lost, self._on_lost = self._on_lost, unheard
             on_lost()
         if self.state in ENDED and before not in ENDED:
-            running_jobs(self.source.kv).remove(self.source.kv, self)
+            running_jobs(self.source.kv, self.policy).remove(self.source.kv, self)
             if before is not State.CLAIMING:
                 self.claim.stop()
             if self._progress is not None:
@@ -190,7 +190,7 @@ class Attempt:
         if action is Action.REMOVE:
             writing = self._write(Removal(), limit_seconds)
         else:
-            running_jobs(self.source.kv).remove(self.source.kv, self)
+            running_jobs(self.source.kv, self.policy).remove(self.source.kv, self)
             writing = self._write(self._move(action, cause), limit_seconds)
         return shielded(writing.addCallbacks(lambda _: None, failed))
 

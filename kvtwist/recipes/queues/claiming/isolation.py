@@ -22,7 +22,7 @@ from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.model.notes import Note
-from kvtwist.recipes.queues.model.policy import SUSPECT_LOST
+from kvtwist.recipes.queues.model.policy import SUSPECT_LOST, Policy
 
 PATIENCE_SECONDS: Final = 30.0
 PATIENCE_SECONDS_MAX: Final = 600.0
@@ -95,9 +95,22 @@ class RunningJobs:
             await waiting
 
 
+class _Unwatched(RunningJobs):
+    """It knows no job, so none is a suspect, and none waits for one."""
+
+    def would_be_alone(self, note: Note, replaced: RunningJob | None) -> bool:
+        return False
+
+    def add(self, job: RunningJob) -> None:
+        pass
+
+
+_UNWATCHED: Final = _Unwatched()
 _by_loop: WeakKeyDictionary[Any, RunningJobs] = WeakKeyDictionary()
 
 
-def running_jobs(kv: KV) -> RunningJobs:
+def running_jobs(kv: KV, policy: Policy) -> RunningJobs:
+    if not policy.isolates:
+        return _UNWATCHED
     loop = getattr(kv.reactor, "loop", kv.reactor)
     return _by_loop.get(loop) or _by_loop.setdefault(loop, RunningJobs())

@@ -121,12 +121,29 @@ async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]
         by_id[id_of(place)] = layout, place
         if not len(by_id) % REPORT_JOBS:
             report(0, len(by_id))
+    return await _cancel_listed(source, by_id, report, warn, source.layout != source.layout.dead)
+
+
+async def purge(source: Source) -> int:
+    """Like `cancel_all`, for the jobs that are waiting or delayed now."""
+    layout, free = source.layout, entries(source.kv, source.layout)
+    by_id = {id_of(each.place): (layout, each.place) async for each in free if not each.is_claimed}
+    return await _cancel_listed(source, by_id, lambda *_: None, lambda _: None, False)
+
+
+async def _cancel_listed(
+    source: Source,
+    by_id: Mapping[bytes, tuple[Layout, bytes]],
+    report: Report,
+    warn: Callable[[str], None],
+    follows_moved: bool,
+) -> int:
     if not by_id:
         return 0
     batches = _batches(by_id.values(), await _value_sizes(source, max(by_id)))
     run = _Cancellation(source, lambda done: report(done, len(by_id)))
     await run.for_each(batches, run.delete, BATCHES_IN_FLIGHT)
-    if source.layout != source.layout.dead:
+    if follows_moved:
         await run.for_each(run.moved, run.follow, CANCELS_IN_FLIGHT)
     total, errors = run.cancelled, run.errors
     is_unknown = run.in_doubt or any(isinstance(each, OutcomeUnknown) for each in errors)

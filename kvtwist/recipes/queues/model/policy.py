@@ -30,12 +30,14 @@ class Policy(NamedTuple):
 
     :ivar pauses_seconds: after the first failure, the second, and so on; empty: the default.
     :ivar jitter: each of those pauses is longer by up to this fraction.
+    :ivar isolates: whether a job that was in several crashes runs alone.
     """
 
     attempts_max: float = inf
     pauses_seconds: tuple[float, ...] = ()
     strict_attempts: bool | None = None
     jitter: float = 0.0
+    isolates: bool = True
 
     @property
     def is_strict(self) -> bool:

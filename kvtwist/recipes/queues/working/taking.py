@@ -103,18 +103,23 @@ async def next_job(
     source: Source, ttl_seconds: float, end_seconds: float, is_patient: bool
 ) -> Attempt:
     """:raises QueueEmpty: at *end_seconds*."""
-    kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv)
+    while entry := await find_job(source, end_seconds, is_patient):
+        if attempt := await try_job(source, entry, ttl_seconds, None):
+            return attempt
+    raise QueueEmpty(f"{source.what} has no free job")
+
+
+async def find_job(source: Source, end_seconds: float, is_patient: bool) -> Entry | None:
+    """A job for `try_job`; ``None`` if none is free at *end_seconds*."""
+    kv, running = source.kv, running_jobs(source.kv, source.policy)
     where = Where(kv, source.layout, source.known.clock)
     while True:
         await running.wait_while_isolating(kv)
         source.register()
         until_seconds = min(end_seconds, kv.seconds() + INDEX_SECONDS)
-        entry = await finder.find(where, until_seconds, is_patient)
-        if entry is None:
-            if until_seconds == end_seconds:
-                raise QueueEmpty(f"{source.what} has no free job")
-        elif attempt := await _try(source, entry, ttl_seconds, None):
-            return attempt
+        entry = await source.known.finder.find(where, until_seconds, is_patient)
+        if entry is not None or until_seconds == end_seconds:
+            return entry
 
 
 async def next_job_after(finished: Attempt, ttl_seconds: float) -> Attempt | None:
@@ -125,20 +130,21 @@ async def next_job_after(finished: Attempt, ttl_seconds: float) -> Attempt | Non
     source, kv = finished.source, finished.source.kv
     finder, where = source.known.finder, Where(kv, source.layout, source.known.clock)
     is_plain = finished.state is State.RUNNING and finished.claim.seconds_left
-    if not is_plain or running_jobs(kv).is_isolating(kv):
+    if not is_plain or running_jobs(kv, source.policy).is_isolating(kv):
         return None
     source.register()
     finding = finder.find_at_once(where).addTimeout(SCAN_SECONDS_MAX, kv.reactor)
     with suppress(TimedOut, KvtwistError):
         if entry := await finding:
-            return await _try(source, entry, ttl_seconds, finished)
+            return await try_job(source, entry, ttl_seconds, finished)
     return None
 
 
-async def _try(
+async def try_job(
     source: Source, entry: Entry, ttl_seconds: float, finished: Attempt | None
 ) -> Attempt | None:
-    kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv)
+    """Claim a job that the finder has offered, in one log entry with the removal of *finished*."""
+    kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv, source.policy)
     note, attempt, is_claimed = _settled(source, entry), None, None
     try:
         if running.is_isolating(kv):
@@ -187,7 +193,7 @@ async def _claim(
 
     :raises ConditionsFailed: when another worker was faster.
     """
-    running = running_jobs(source.kv)
+    running = running_jobs(source.kv, source.policy)
     is_alone = source.policy_of(before).is_strict or running.would_be_alone(before, finished)
     note = before.begun(unique_name().decode(), is_alone, source.seconds())
     attempt = Attempt(source, entry.place, note)

@@ -1,0 +1,49 @@
+"""Lets a worker wait through an outage, where giving up would lose a result or a task."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from itertools import count
+from math import inf
+from typing import Final, TypeVar
+
+from kvtwist.blocking import Client
+from kvtwist.celery import process
+from kvtwist.celery.clients import on_io_thread
+from kvtwist.errors import DiskFull, ManyFailed, OutcomeUnknown, Overloaded, Unavailable
+
+OUTAGES: Final = (Unavailable, Overloaded, OutcomeUnknown, DiskFull)
+TRY_SECONDS: Final = 30.0
+"""The timeout of each try. Within one, the client applies a write at most once."""
+PAUSE_SECONDS: Final = 1.0
+
+_Result = TypeVar("_Result")
+
+
+def is_outage(error: BaseException | None) -> bool:
+    if isinstance(error, ManyFailed):
+        return all(map(is_outage, error.errors.values()))
+    return isinstance(error, OUTAGES)
+
+
+def persist(kv: Client, call: Callable[[Client], _Result], retries_max: float = inf) -> _Result:
+    """Return ``call(kv)``. A worker repeats it during an outage, until a cold shutdown."""
+    if not process.is_worker:
+        return call(kv)
+    for retries in count():
+        try:
+            return call(kv.with_timeout(TRY_SECONDS))
+        except (*OUTAGES, ManyFailed) as error:
+            if not is_outage(error) or retries >= retries_max or _must_give_up(kv):
+                raise
+            process.log.warning("the worker waits for the cluster, and then writes: %s", error)
+            time.sleep(PAUSE_SECONDS)
+    raise AssertionError("unreachable: counting never ends")
+
+
+def _must_give_up(kv: Client) -> bool:
+    exit_code = getattr(sys.modules.get("celery.worker.state"), "should_terminate", None)
+    is_cold = exit_code is not None and exit_code is not False  # 0 is an exit code
+    return is_cold or not on_io_thread(kv, lambda client: client._kv.links.may_recover(0))
