@@ -1,4 +1,4 @@
-"""Measures the job queue beside procrastinate, pgqueuer, RQ and Dramatiq.
+"""Measures the job queue beside other queues, and Celery on kvtwist beside Celery on Redis.
 
 All get jobs of 100 bytes, and a handler that only notes when it starts. The queues take turns, each
 time on new servers. First, idle workers get single jobs. Then the same number of new workers drain

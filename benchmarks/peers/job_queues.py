@@ -16,12 +16,14 @@ from typing import Any, ClassVar, Literal
 from harness.job_starts import note_start, wait_for_go
 from kvtwist import aio, blocking
 
-INSTALL = "pip install procrastinate 'psycopg[binary]' 'pgqueuer[asyncpg]' rq 'dramatiq[redis]'"
+INSTALL = (
+    "pip install procrastinate 'psycopg[binary]' 'pgqueuer[asyncpg]' rq 'dramatiq[redis]' celery"
+)
 QUEUE = "bench"
 TIMEOUT_SECONDS = 30
 RQ_PROCESSES_MAX = 8
 KVCLI_SLOTS = RQ_PROCESSES_MAX
-DRAMATIQ_PRODUCERS = 8
+PRODUCERS = 8
 
 
 class JobQueue(ABC):
@@ -245,7 +247,7 @@ class Dramatiq(JobQueue):
         self._actor.send(value)
 
     def put_many(self, values: list[str]) -> None:
-        with ThreadPoolExecutor(DRAMATIQ_PRODUCERS) as threads:
+        with ThreadPoolExecutor(PRODUCERS) as threads:
             list(threads.map(self.put, values))
 
     def unfinished(self) -> int:
@@ -260,6 +262,61 @@ class Dramatiq(JobQueue):
         self._broker.client.close()
 
 
+class CeleryOnKvtwist(JobQueue):
+    package = "celery"
+    server: ClassVar[Literal["kvtwist", "redis"]] = "kvtwist"
+    remark = f"is one `celery worker --concurrency {KVCLI_SLOTS}`, with default settings"
+    first_jobs = KVCLI_SLOTS
+    has_results = False
+
+    def __init__(self, address: str) -> None:
+        self._url = address if self.server == "redis" else f"kvtwist://?peers={address}"
+        self._backend = self._url if self.has_results else ""
+        library = import_module("harness.celery_app")
+        self._app = library.new_app(broker=self._url, backend=self._backend)
+        self._task = self._app.tasks[library.TASK]
+
+    def put(self, value: str) -> None:
+        self._task.delay(value)
+
+    def put_many(self, values: list[str]) -> None:
+        with ThreadPoolExecutor(PRODUCERS) as threads:
+            list(threads.map(self.put, values))
+
+    def unfinished(self) -> int:
+        with self._app.connection() as connection:
+            channel = connection.default_channel
+            if self.server == "redis":
+                return int(channel.client.llen("celery") + channel.client.hlen("unacked"))
+            return int(connection.transport.kv.queue("celery").count())
+
+    def work(self, slots: int) -> None:
+        """Replace this process, as for ``kvcli``."""
+        os.environ["PYTHONPATH"] += f":{Path(__file__).parents[1]}"
+        os.environ.update(CELERY_BROKER_URL=self._url, CELERY_RESULT_BACKEND=self._backend)
+        worker = "--app=harness.celery_app:app", "worker", f"--concurrency={KVCLI_SLOTS}"
+        os.execv(sys.executable, (sys.executable, "-m", "celery", *worker))
+
+    def process_count(self, processes: int, slots: int) -> int:
+        return 1
+
+    def close(self) -> None:
+        self._app.close()
+
+
+class CeleryOnRedis(CeleryOnKvtwist):
+    server = "redis"
+
+
+class CeleryResultsOnKvtwist(CeleryOnKvtwist):
+    remark = f"{CeleryOnKvtwist.remark}, and stores results"
+    has_results = True
+
+
+class CeleryResultsOnRedis(CeleryResultsOnKvtwist):
+    server = "redis"
+
+
 QUEUES: dict[str, type[JobQueue]] = {
     "kvtwist-asyncio": KvtwistAsyncio,
     "kvtwist-blocking": KvtwistBlocking,
@@ -269,4 +326,8 @@ QUEUES: dict[str, type[JobQueue]] = {
     "pgqueuer": Pgqueuer,
     "rq": Rq,
     "dramatiq": Dramatiq,
+    "celery-kvtwist": CeleryOnKvtwist,
+    "celery-redis": CeleryOnRedis,
+    "results-kvtwist": CeleryResultsOnKvtwist,
+    "results-redis": CeleryResultsOnRedis,
 }

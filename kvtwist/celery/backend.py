@@ -8,7 +8,7 @@ still missing, so the body never starts before them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
+from operator import methodcaller
 from typing import Any, Final, TypeVar
 
 from celery import states
@@ -76,9 +76,9 @@ class Backend(ResultBackend):
             return
         meta = self._encoded(task_id, self.encode_result(result, state), state, None, request)
         if size := self._on_chord(group_id, lambda c: c.count_part(index, task_id, mark + meta)):
-            self._end_chord(group_id, size, maybe_signature(request.chord, app=self.app))
+            self._end_chord(group_id, task_id, size, maybe_signature(request.chord, app=self.app))
 
-    def _end_chord(self, group_id: str, size: int, body: Any) -> None:
+    def _end_chord(self, group_id: str, task_id: str, size: int, body: Any) -> None:
         outcomes, shape = self._on_chord(group_id, lambda chord: (chord.outcomes(), chord.shape()))
         if self._on_chord(group_id, Chord.has_ended):  # then they may be incomplete
             return
@@ -92,7 +92,7 @@ class Backend(ResultBackend):
             self.chord_error_from_stack(body, _as_chord_error(error, "Join error"))
             self._on_chord(group_id, Chord.end)
         else:
-            self._commit(group_id, gathered, self._missing_results(outcomes, metas))
+            self._commit(group_id, task_id, gathered, self._missing_results(outcomes, metas))
         self._on_chord(group_id, Chord.clean_up)
 
     def _missing_results(self, outcomes: list[bytes], metas: list[Meta]) -> dict[bytes, bytes]:
@@ -109,16 +109,19 @@ class Backend(ResultBackend):
         }
 
     def _commit(
-        self, group_id: str, gathered: gathering.Gathered, results: dict[bytes, bytes]
+        self, group_id: str, task_id: str, gathered: gathering.Gathered, results: dict[bytes, bytes]
     ) -> None:
         """Send the body once. If one transaction cannot do that, send it at least once."""
-        jobs = [job for _, own in gathered.messages for job in own]
-        puts = [Put(key, value, self.expires or None) for key, value in results.items()]
+        ttl_seconds, own = self.expires or None, self.get_key_for_task(task_id)
+        puts = [Put(key, value, ttl_seconds) for key, value in results.items()]
+        jobs = [job for _, job in gathered.jobs]
         try:
             self._on_chord(group_id, lambda chord: chord.end(*jobs, *puts))
-        except Refused:  # it is too large, or the broker has another certificate
-            for broker, own in gathered.messages:
-                persist(broker, partial(gathering.commit, own))
+        except Refused:  # it is too large, the nodes have no disks, or the broker has other rights
+            others = {key: value for key, value in results.items() if key != own}
+            self._persist(lambda kv: kv.put_many(others, ttl_seconds=ttl_seconds))
+            for broker, job in gathered.jobs:
+                persist(broker, methodcaller("batch", job))
             self._on_chord(group_id, Chord.end)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from itertools import count
+from operator import methodcaller
 from typing import Any, NamedTuple, TypeVar
 from uuid import uuid4
 
@@ -188,9 +189,10 @@ class Channel(virtual.Channel):
         envelope = envelopes.encode(message, exchange, routing_key)
         queues, is_broadcast = self._route(exchange, routing_key or "")
         due_at = envelopes.due_at(message)
-        enqueues = [queue_of(self._kv, each).enqueue(envelope, due_at=due_at) for each in queues]
-        if enqueues and not gathering.takes(self._kv, enqueues):
-            self._request(partial(gathering.commit, enqueues))
+        for queue in queues:
+            job = queue_of(self._kv, queue).enqueue(envelope, due_at=due_at)
+            if not gathering.takes(self._kv, job):
+                self._request(methodcaller("batch", job))
         if is_broadcast:
             self._request(lambda kv: exchanges.broadcast(kv, exchange, envelope))
 

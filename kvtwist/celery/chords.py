@@ -88,7 +88,7 @@ class Chord(NamedTuple):
         return 0
 
     def outcomes(self) -> list[bytes]:
-        """In the order of the header. Added parts follow, as they have ended."""
+        """In the order of the header. An added part has the index of the one that has added it."""
         prefix, found = self._key("part:"), []
         for item in self.kv.scan(prefix):
             index = item.key[len(prefix.encode()) :].partition(b":")[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -33,7 +34,12 @@ def client_for(url: str, transport_options: Mapping[str, Any]) -> Client:
         client = _django_client(given | options) or _shared_client(given | options)
         return client.with_prefix(f"{prefix}celery:")
     except (ConfigurationError, TypeError, ValueError) as error:
-        raise ImproperlyConfigured(f"cannot use {url!r}: {error}") from None
+        raise ImproperlyConfigured(f"cannot use {shown(url)!r}: {error}") from None
+
+
+def shown(url: str) -> str:
+    """Without a password, which a URL for another broker may have left there."""
+    return re.sub(r"//[^/?]*@", "//**@", url)
 
 
 def _parsed(url: str) -> tuple[dict[str, str], str]:
@@ -44,6 +50,8 @@ def _parsed(url: str) -> tuple[dict[str, str], str]:
         raise ValueError("the URL must begin with kvtwist://")
     if unknown := options.keys() - URL_OPTIONS:
         raise ValueError(f"the URL has no option {min(unknown)!r}, only {', '.join(URL_OPTIONS)}")
+    if "@" in parts.netloc:
+        raise ValueError("kvtwist has no passwords: give the client a certificate")
     if "," in parts.netloc:  # Celery's own parser fails on that, as in `celery report`
         raise ValueError(f"name several nodes as in kvtwist://?peers={parts.netloc}")
     if parts.netloc and "peers" in options:
@@ -66,7 +74,7 @@ def _django_client(options: Mapping[str, Any]) -> Client | None:
 
 
 def _shared_client(options: Mapping[str, Any]) -> Client:
-    options = {"peers": os.environ.get(PEERS_VARIABLE), **options}
+    options = {"peers": os.environ.get(PEERS_VARIABLE) or None, **options}
     name = repr(sorted({**options, "on_call": id(options.get("on_call"))}.items()))
     return _clients.get(name) or _clients.setdefault(name, BackendClient(**options))
 

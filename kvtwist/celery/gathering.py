@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple
@@ -12,10 +12,10 @@ from kvtwist.celery.clients import cluster_id
 
 
 class Gathered(NamedTuple):
-    """:ivar messages: for each, the broker's client, and a job for each of its queues."""
+    """:ivar jobs: each with the client of its broker."""
 
     cluster_id: str
-    messages: list[tuple[Client, Sequence[Enqueue]]]
+    jobs: list[tuple[Client, Enqueue]]
 
 
 active: Final = ContextVar[Gathered | None]("kvtwist_gathered", default=None)
@@ -28,18 +28,10 @@ def gather(kv: Client) -> Iterator[Gathered]:
         yield gathered
 
 
-def takes(kv: Client, jobs: Sequence[Enqueue]) -> bool:
-    """Return whether somebody else will commit the *jobs* of a broker with this client."""
+def takes(kv: Client, job: Enqueue) -> bool:
+    """Return whether somebody else will commit the *job* of a broker with this client."""
     gathered = active.get()
     if gathered is None or not gathered.cluster_id or gathered.cluster_id != cluster_id(kv):
         return False
-    gathered.messages.append((kv, jobs))
+    gathered.jobs.append((kv, job))
     return True
-
-
-def commit(jobs: Sequence[Enqueue], kv: Client) -> None:
-    """Add the jobs of one message. A batch costs less than a transaction, and may be larger."""
-    if len(jobs) == 1:
-        kv.batch(*jobs)
-    else:
-        kv.transaction(*jobs)

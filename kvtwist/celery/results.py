@@ -16,7 +16,7 @@ from celery.exceptions import TimeoutError as ResultTimeout
 from kombu.utils.encoding import ensure_bytes
 
 from kvtwist.blocking import Client, Record
-from kvtwist.celery.clients import client_for
+from kvtwist.celery.clients import client_for, shown
 from kvtwist.celery.outages import OUTAGES, is_outage, persist
 from kvtwist.errors import KvtwistError, ManyFailed, VersionMismatch
 
@@ -44,8 +44,7 @@ class ResultBackend(KeyValueStoreBackend):
         return client_for(self.url, self.app.conf.result_backend_transport_options or {})
 
     def as_uri(self, include_password: bool = False) -> str:
-        """It has no password."""
-        return str(self.url)
+        return shown(self.url)
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return is_outage(exc.__cause__ if isinstance(exc, BackendGetMetaError) else exc)
@@ -107,7 +106,10 @@ class ResultBackend(KeyValueStoreBackend):
         self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
     ) -> Any:
         """Unlike that of the base class, it takes ``on_message``."""
-        result._maybe_set_cache(self.wait_for(result.id, **options))
+        meta = self.wait_for(result.id, **options)
+        result._maybe_set_cache(meta)
+        if meta["status"] in states.PROPAGATE_STATES and options.get("on_interval"):
+            options["on_interval"]()  # raises the error of an earlier task, not a `ChordError`
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def wait_for(self, task_id: str, *more: Any, **options: Any) -> Meta:

@@ -13,7 +13,7 @@ from kvtwist import __version__
 from kvtwist.blocking import Client
 from kvtwist.celery import gathering, process
 from kvtwist.celery.channel import Channel, Declared
-from kvtwist.celery.clients import OPTIONS, client_for
+from kvtwist.celery.clients import OPTIONS, client_for, shown
 from kvtwist.celery.inbox import Inbox
 from kvtwist.celery.outages import OUTAGES
 from kvtwist.celery.subscriptions import Subscription
@@ -71,8 +71,7 @@ class Transport(virtual.Transport):
         return __version__
 
     def as_uri(self, uri: str, *_: Any) -> str:
-        """It has no password."""
-        return uri
+        return shown(uri)
 
     def establish_connection(self) -> Any:
         """Health checks rely on this, but a task waits through an outage later."""

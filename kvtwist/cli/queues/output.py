@@ -9,6 +9,7 @@ from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from kvtwist.cli.queues.celery_tasks import read_call
 from kvtwist.cli.queues.django_tasks import read_task
 from kvtwist.cli.show import Printer, field_of, json_of, table
 
@@ -119,15 +120,19 @@ def print_jobs(printer: Printer, jobs: Sequence[JobInfo], only_running: bool = F
 
 
 def _task_cell(value: bytes) -> str | None:
-    """Return a Django task as a call, because its cut JSON would hide the end of its name."""
+    """Return a task as a call, because its cut JSON would hide the end of its name."""
+    if (call := _django_call(value) or read_call(value)) is None:
+        return None
+    name, arguments = (each[:1000].encode(errors="backslashreplace") for each in call)
+    return f"{_cut(name, NAME_LETTERS_MAX)}({_cut(arguments, ARGUMENT_LETTERS_MAX)})"
+
+
+def _django_call(value: bytes) -> tuple[str, str] | None:
     if (task := read_task(value)) is None:
         return None
     show = partial(json.dumps, ensure_ascii=False)
     words = [*map(show, task.args), *(f"{key}={show(each)}" for key, each in task.kwargs.items())]
-    name, arguments = (
-        each[:1000].encode(errors="backslashreplace") for each in (task.name, ", ".join(words))
-    )
-    return f"{_cut(name, NAME_LETTERS_MAX)}({_cut(arguments, ARGUMENT_LETTERS_MAX)})"
+    return task.name, ", ".join(words)
 
 
 def _attempt_cells(job: JobInfo) -> tuple[str, str, str]:

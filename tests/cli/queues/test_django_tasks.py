@@ -51,3 +51,14 @@ class TaskTests(QueueCommandCase):
         self.assertIn(others[0], second)
         self.assertTrue(hostile.isprintable())
         self.assertEqual(self.objects("show", "q")[0]["value"], task(to="é"))
+
+    def test_a_task_of_celery(self):
+        self.patch(Printer, "columns_max", 300)
+        for args, kwargs, shown in (
+            ("((1, 2),)", "{}", "((1, 2))"),
+            ("[7]", "{'to': 'é'}", "(7, {'to': 'é'})"),
+            ("<hidden>", "{}", "(<hidden>)"),
+        ):
+            headers = {"task": NAME, "argsrepr": args, "kwargsrepr": kwargs}
+            self.result(self.jobs.put(json.dumps({"task": NAME, "headers": headers})))
+            self.assertIn(NAME + shown, self.kvcli("show", "q")[1])

@@ -75,7 +75,7 @@ class Feed:
         self._admit()
 
     def add(self, supply: Supply) -> None:
-        supply.seeking = self._spawn(self._seek(supply), supply.failed)
+        supply.seeking = self._spawn(self._seek(supply), supply)
 
     def remove(self, supply: Supply) -> None:
         """Claim no more of its jobs. Those that were delivered stay held."""
@@ -142,7 +142,7 @@ class Feed:
                 entry = await self._find_again(supply, finished)
                 finished = None
             if entry is not None:
-                self._spawn(self._claim(supply, entry, finished), supply.failed)
+                self._spawn(self._claim(supply, entry, finished), supply)
 
     def _room(self, supply: Supply) -> Deferred[Attempt | None]:
         """Reserve room for a job. Fires with the finished job that the caller must remove."""
@@ -253,9 +253,12 @@ class Feed:
             self._used += 1
             self._line.popleft()[1].callback(None)
 
-    def _spawn(
-        self, work: Coroutine[Any, Any, None], failed: Callable[[BaseException], None]
-    ) -> Deferred[None]:
+    def _spawn(self, work: Coroutine[Any, Any, None], supply: Supply) -> Deferred[None]:
+        def failed(error: BaseException) -> None:
+            if supply.is_open:
+                self.remove(supply)
+                supply.failed(error)
+
         return self._follow(Deferred.fromCoroutine(work), failed)
 
     def _follow(

@@ -1,0 +1,1 @@
+"""The Celery broker and result backend, without worker processes."""
