@@ -1,7 +1,7 @@
 """A report that only one worker makes at a time, with Celery::
 
-    pip install "celery[redis]"
-    export CELERY_BROKER_URL=redis://localhost
+    pip install celery
+    export KVTWIST_PEERS=:8001,:8002,:8003
     celery --workdir examples --app celery_report worker
 
     celery --workdir examples --app celery_report call celery_report.make_report --args '["monday"]'
@@ -14,10 +14,11 @@ import os
 
 from celery import Celery
 
+import kvtwist.celery  # noqa: F401
 from kvtwist.blocking import Client
 from kvtwist.errors import LockTaken
 
-app = Celery("celery_report")
+app = Celery("celery_report", broker="kvtwist://")
 # Celery forks its workers. Each of them gets its own connections with its first request.
 kv = Client(os.environ.get("KVTWIST_PEERS", ":8001,:8002,:8003"))
 

@@ -245,6 +245,27 @@ def test_value():
 PLUGIN = "-p", "kvtwist.testing.pytest_plugin"
 
 
+CELERY_TESTS = """
+import os, pytest, kvtwist.celery
+from celery import Celery
+from celery.contrib.testing.worker import start_worker
+
+app = Celery(broker=os.environ["BROKER"], backend=os.environ["BROKER"])
+
+@app.task
+def double(number):
+    return 2 * number
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_task(kvtwist_client, number):
+    result = double.delay(number)
+    assert kvtwist_client.with_prefix("celery:").queue("celery").count() == 1
+    with start_worker(app, perform_ping_check=False):
+        assert result.get(timeout=60) == 2 * number
+    assert kvtwist_client.count("celery:result:") == 1
+"""
+
+
 class PluginCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.processes = Processes(nodes=0)
@@ -293,6 +314,13 @@ class FixtureTests(PluginCase):
         self.assertEqual([*self.processes.directory.glob("kvtwist-test-*")], [])
         self.assertIn("\n10 passed", output)
         self.assertIn(f"a client used 127.0.0.1{real.peers}, which is not the test", output)
+        self.assertEqual(real.kvcli("scan", "").stdout.split(), [b"order:1", b"real"])
+
+    def test_celery_is_redirected(self) -> None:
+        """Whichever cluster its URLs name, and with the keys of each test apart."""
+        real = self.export_a_cluster()
+        self.exported["BROKER"] = f"kvtwist://{self.exported.pop('KVTWIST_PEERS')}"
+        self.assertIn("\n2 passed", self.run_pytest(CELERY_TESTS, "-p", "no:django"))
         self.assertEqual(real.kvcli("scan", "").stdout.split(), [b"order:1", b"real"])
 
     def test_autouse_covers_imports(self) -> None:

@@ -112,6 +112,9 @@ class DocumentTests(ReaderCase):
 
     # `make test-django` runs "docs/guides/django-tasks.md", which needs Django 6.
 
+    def test_guides_celery(self):
+        self.assert_runs("docs/guides/celery.md")
+
     def test_guides_flask_fastapi(self):
         self.assert_runs("docs/guides/flask-fastapi.md")
 
