@@ -172,7 +172,9 @@ class Channel(virtual.Channel):
             self._declared.pop(queue, None)
 
     def _size(self, queue: str) -> int:
-        if queue in self._declared and self._declared[queue].is_subscription("fanout"):
+        if queue in self._subscriptions or self._declared.get(queue, Declared()).is_subscription(
+            ""
+        ):
             return len(self._subscriptions[queue].messages) if queue in self._subscriptions else 0
         return queue_of(self._kv, queue).stats().waiting
 

@@ -1,7 +1,6 @@
 """Results, also in an outage."""
 
 import threading
-import time
 
 from celery import group
 from celery.exceptions import BackendGetMetaError
@@ -40,15 +39,14 @@ class ResultTests(CeleryCase):
     def test_get_hears_of_each_state_without_polling(self):
         def store(meta):
             self.calls.append(meta["status"])
-            threading.Timer(0.02, backend.mark_as_done, ("id", 7)).start() if len(
-                self.calls
-            ) == 1 else None
+            if len(self.calls) == 1:
+                threading.Timer(0.02, backend.mark_as_done, ("id", 7)).start()
 
-        backend, began = self.app.backend, time.monotonic()
+        backend, rounds = self.app.backend, []
         backend.store_result("id", None, "PROGRESS")
-        self.assertEqual(self.app.AsyncResult("id").get(interval=3 * SECONDS, on_message=store), 7)
-        self.assertEqual(self.calls, ["PROGRESS", "SUCCESS"])
-        self.assertLess(time.monotonic() - began, SECONDS)
+        options = {"on_message": store, "on_interval": lambda: rounds.append(1)}
+        self.assertEqual(self.app.AsyncResult("id").get(interval=SECONDS, **options), 7)
+        self.assertEqual((self.calls, len(rounds)), (["PROGRESS", "SUCCESS"], 1))
 
     def test_reads_fail_in_an_outage(self):
         self.patch(process, "is_worker", True)
