@@ -7,7 +7,10 @@ import time
 from collections.abc import Callable
 from itertools import count
 from math import inf
+from threading import current_thread, main_thread
 from typing import Final, TypeVar
+
+from celery.utils import log as celery_log
 
 from kvtwist.blocking import Client
 from kvtwist.celery import process
@@ -17,6 +20,8 @@ from kvtwist.errors import DiskFull, ManyFailed, OutcomeUnknown, Overloaded, Una
 OUTAGES: Final = (Unavailable, Overloaded, OutcomeUnknown, DiskFull)
 TRY_SECONDS: Final = 30.0
 """The timeout of each try. Within one, the client applies a write at most once."""
+BRIEF_SECONDS: Final = 3.0
+"""The timeout of a write that must not hold a worker up. It outlasts a failover."""
 PAUSE_SECONDS: Final = 1.0
 
 _Result = TypeVar("_Result")
@@ -34,7 +39,7 @@ def persist(kv: Client, call: Callable[[Client], _Result], retries_max: float = 
         return call(kv)
     for retries in count():
         try:
-            return call(kv.with_timeout(TRY_SECONDS))
+            return call(kv.with_timeout(BRIEF_SECONDS if _is_ending() else TRY_SECONDS))
         except (*OUTAGES, ManyFailed) as error:
             if not is_outage(error) or retries >= retries_max or _must_give_up(kv):
                 raise
@@ -43,7 +48,24 @@ def persist(kv: Client, call: Callable[[Client], _Result], retries_max: float = 
     raise AssertionError("unreachable: counting never ends")
 
 
+def try_briefly(kv: Client, call: Callable[[Client], object]) -> None:
+    """Send an event or a reply of a worker, or drop it.
+
+    After an error kombu would retry for ever, on the thread that also notices a shutdown.
+    """
+    try:
+        call(kv.with_timeout(BRIEF_SECONDS))
+    except OUTAGES:
+        process.warn_once("the worker drops its events and replies while the cluster is away")
+
+
 def _must_give_up(kv: Client) -> bool:
+    return _is_ending() or not on_io_thread(kv, lambda client: client._kv.links.may_recover(0))
+
+
+def _is_ending() -> bool:
+    """Whether a cold shutdown has begun. Its signal handler stores the states of cancelled tasks
+    before it sets the flag."""
     exit_code = getattr(sys.modules.get("celery.worker.state"), "should_terminate", None)
     is_cold = exit_code is not None and exit_code is not False  # 0 is an exit code
-    return is_cold or not on_io_thread(kv, lambda client: client._kv.links.may_recover(0))
+    return is_cold or (celery_log._in_sighandler and current_thread() is main_thread())
