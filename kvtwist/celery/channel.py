@@ -15,13 +15,14 @@ from uuid import uuid4
 
 from celery import current_task
 from celery.exceptions import ImproperlyConfigured
+from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.transport import virtual
 
 from kvtwist.blocking import Client
-from kvtwist.celery import envelopes, exchanges, gathering, jobs
+from kvtwist.celery import envelopes, exchanges, gathering, jobs, process
 from kvtwist.celery.exchanges import Table
 from kvtwist.celery.jobs import Jobs, queue_of
-from kvtwist.celery.outages import persist
+from kvtwist.celery.outages import persist, try_briefly
 from kvtwist.celery.process import log, warn_once
 from kvtwist.celery.subscriptions import Subscription
 from kvtwist.recipes.queues.claiming.attempt import Attempt
@@ -82,7 +83,7 @@ class Channel(virtual.Channel):
         return Jobs(self._kv, self.connection.inbox)
 
     def _request(self, call: Callable[[Client], _Result]) -> _Result:
-        """An outage must not break a chain, or drop a retry. It may lose an event of the worker."""
+        """An outage must not break a chain, or drop a retry."""
         return persist(self._kv, call) if current_task or gathering.active.get() else call(self._kv)
 
     # -- declare ------------------------------------------------------------------------------
@@ -188,23 +189,35 @@ class Channel(virtual.Channel):
     ) -> None:
         if message["properties"].get("priority"):
             warn_once("kvtwist ignores priorities: send urgent tasks to a queue of their own")
+        is_transient = message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
+        is_notice = is_transient and "task" not in message["headers"]
+        if is_notice and process.is_worker and not current_task:
+            try_briefly(self._kv, partial(self._publish, message, exchange, routing_key))
+        else:
+            self._publish(message, exchange, routing_key)
+
+    def _publish(
+        self, message: dict[str, Any], exchange: str, routing_key: str, kv: Client | None = None
+    ) -> None:
+        """With *kv*, each request gets one try on that client."""
+        request = self._request if kv is None else lambda call: call(kv)
         envelope = envelopes.encode(message, exchange, routing_key)
-        queues, is_broadcast = self._route(exchange, routing_key or "")
+        table = request(lambda kv: exchanges.read_table(kv, exchange)) if exchange else Table()
+        queues, is_broadcast = self._route(table, exchange, routing_key or "")
         due_at = envelopes.due_at(message)
         for queue in queues:
             job = queue_of(self._kv, queue).enqueue(envelope, due_at=due_at)
             if not gathering.takes(self._kv, job):
-                self._request(methodcaller("batch", job))
+                request(methodcaller("batch", job))
         if is_broadcast:
-            self._request(lambda kv: exchanges.broadcast(kv, exchange, envelope))
+            request(lambda kv: exchanges.broadcast(kv, exchange, envelope))
 
-    def _route(self, exchange: str, routing_key: str) -> tuple[list[str], bool]:
+    def _route(self, table: Table, exchange: str, routing_key: str) -> tuple[list[str], bool]:
         """Return the queues that get a job, and whether subscriptions may want the message."""
         if not exchange:
             if routing_key in self._subscriptions:
                 raise _no_task_queue(routing_key)
             return [routing_key], False
-        table = self._request(lambda kv: exchanges.read_table(kv, exchange))
         # Somebody may have deleted the table since this connection has declared its queues.
         bindings = table.bindings | {
             (each.routing_key or "", each.queue)
