@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, maybeDeferred
+from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.blocking import Client, Queue, calls
@@ -73,26 +73,30 @@ class Jobs:
             self._inbox.post(partial(deliver, attempt))
 
         def deliver(attempt: Attempt) -> bool:
-            # If `cancel` was first, it has released the job.
-            return undelivered.pop(attempt, False) is None and consumer(attempt)
+            # If `cancel` was first, it releases the job.
+            is_open = self._undelivered.get(tag) is undelivered
+            return is_open and undelivered.pop(attempt, False) is None and consumer(attempt)
 
         undelivered = self._undelivered[tag] = {}
         on_io_thread(self._kv, add)
 
     def cancel(self, tag: str) -> None:
-        """End a consumer. The messages that it has not got yet go back to their queue."""
+        """End a consumer. The messages that it has not got yet go back to their queue.
+
+        A cold shutdown calls this in a signal handler, which under gevent cannot wait.
+        """
 
         def remove() -> None:
             supply, reporter = self._supplies.pop(tag)
             self._feed.remove(supply)
             self._unlisting = [each for each in self._unlisting if not each.called]
             self._unlisting.append(reporter.stop())
-            undelivered = self._undelivered.pop(tag)
             while undelivered:
                 with suppress(KeyError):
                     self._feed.release(undelivered.popitem()[0])
 
-        self._thread.end(lambda: maybeDeferred(remove))
+        undelivered = self._undelivered.pop(tag)
+        self._soon(remove)
 
     def get(self, queue: str) -> Attempt | None:
         return self._thread.call(lambda: ensureDeferred(self._feed.take(self._source(queue))))
