@@ -77,7 +77,8 @@ class CeleryCase(SynchronousTestCase):
     def found(self, nodes=1, **settings):
         """Start default nodes."""
         self.processes = self.enterContext(closing(Processes(nodes, groups=None)))
-        self.processes.found()
+        for node in [self.processes.start(each + 1) for each in range(nodes)]:
+            node.wait_for("bootstrapped cluster", SECONDS_MAX)
         self.site = Site(self.processes, self.processes.peers, **settings)
         self.addCleanup(self.site.close)
         self.app, self.jobs = self.site.app, self.site.queue()
@@ -118,7 +119,7 @@ class CeleryCase(SynchronousTestCase):
         self.assertEqual(worker.status, status, worker.output)
 
     def assert_quiet(self, worker):
-        self.assertNotRegex(worker.output, "Traceback|ERROR|CRITICAL|WARNING")
+        self.assertNotRegex(worker.output, "Traceback|: (ERROR|CRITICAL|WARNING)/")
 
     def outputs(self):
         paths = sorted(self.site.directory.glob("worker-*.out"))

@@ -97,7 +97,9 @@ class WorkerTests(CeleryCase):
             worker.signal(SIGTERM)
             until_event("worker-offline")
         kinds = [each["type"] for each in events if each.get("uuid") == result.id]
-        self.assertCountEqual(kinds, ["task-sent", "task-received", "task-started", "task-succeeded"])
+        self.assertCountEqual(
+            kinds, ["task-sent", "task-received", "task-started", "task-succeeded"]
+        )
         self.assertEqual(events[0]["type"], "worker-online")
         self.assert_ends(worker)
         self.assertEqual([each.name for each in self.site.kv.queues()], [b"celery:celery"])

@@ -5,6 +5,7 @@ from collections import Counter
 from functools import partial
 from signal import SIGCONT, SIGINT, SIGQUIT, SIGSTOP, SIGTERM
 
+from celery.exceptions import BackendGetMetaError
 from celery.exceptions import TimeoutError as ResultTimeout
 
 from kvtwist.blocking.calls import worker as io_thread
@@ -31,6 +32,7 @@ class WorkerFaultTests(CeleryCase):
         self.until_begun(4)
         self.until(self.states, {"running": 4})
         frozen.signal(SIGSTOP)
+        self.app.control.add_consumer("cold", destination=["living@shop"])
         for heir, slots in (("second", 2), ("third", 4)):
             victim.kill_all()
             end = time.monotonic() + RETURN_SECONDS
@@ -40,13 +42,13 @@ class WorkerFaultTests(CeleryCase):
         # No task has ended, so all four run side by side.
         self.assertEqual(self.site.labels("ended"), {})
 
-        self.assertEqual(self.states("cold"), {"waiting": 1})
+        self.until(partial(self.begun_by, "living"), 2)  # or the frozen one would keep its job
         frozen.signal(SIGCONT)
         frozen.wait_for("has lost its claim, and may be delivered again")
         self.site.open("go")
         for queue in ("celery", "cold", "long"):
             self.until(partial(self.states, queue), {})
-        self.assertEqual(self.begun_by("living"), 1)
+        self.assertEqual(self.site.labels("began")["renewed"], 1)
         self.assertNotIn("lost its claim", living.output)
 
     def begun_by(self, worker):
@@ -79,10 +81,11 @@ class NodeFaultTests(CeleryCase):
         self.until(self.states, {})
         self.lose_majority()
         self.site.open("go")
-        for each in (result, chain):
-            began = time.monotonic()
-            self.assertRaises(ResultTimeout, each.get, timeout=1)
-            self.assertLess(time.monotonic() - began, 8)
+        began = time.monotonic()
+        self.assertRaises(ResultTimeout, result.get, timeout=1)
+        self.assertLess(time.monotonic() - began, 4)
+        # Celery first reads the states of the earlier tasks, and passes no timeout for that.
+        self.assertRaises(BackendGetMetaError, chain.get, timeout=1)
         self.until(lambda: worker.output.count("the worker waits for the cluster") >= 2)
         for number in (1, 2):
             self.processes.start(number)

@@ -1,0 +1,1 @@
+"""Celery workers on real nodes, while both are killed."""
