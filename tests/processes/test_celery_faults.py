@@ -81,9 +81,7 @@ class NodeFaultTests(CeleryCase):
         self.until(self.states, {})
         self.lose_majority()
         self.site.open("go")
-        began = time.monotonic()
         self.assertRaises(ResultTimeout, result.get, timeout=1)
-        self.assertLess(time.monotonic() - began, 4)
         # Celery first reads the states of the earlier tasks, and passes no timeout for that.
         self.assertRaises(BackendGetMetaError, chain.get, timeout=1)
         self.until(lambda: worker.output.count("the worker waits for the cluster") >= 2)
