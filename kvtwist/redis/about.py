@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-from kvtwist.redis.commands.arguments import unknown_subcommand
+from kvtwist.redis.commands.unsupported import unknown_subcommand
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.patterns import Pattern
 from kvtwist.redis.resp import Reply

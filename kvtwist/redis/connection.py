@@ -22,6 +22,7 @@ from zope.interface import implementer
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.errors import OutcomeUnknown, Overloaded, Unavailable
 from kvtwist.proxy.connections import Connections
+from kvtwist.redis.commands.unsupported import Unsupported
 from kvtwist.redis.config import Limits
 from kvtwist.redis.failures import error_of
 from kvtwist.redis.resp import Error, Parser, Reply, Request, encode, size_bytes
@@ -245,6 +246,8 @@ class Connection(Protocol):
         if not self._replies:
             self._owner.flush_soon(self)
         for reply in replies:
+            if isinstance(reply, Unsupported):
+                self._session.shared.unsupported(reply.name)
             self._replies.append(data := encode(reply, protocol))
             self._unread_bytes += len(data)
         if self._unread_bytes > _COUNTED_AT_ONCE_BYTES:  # many may get a long value in this turn

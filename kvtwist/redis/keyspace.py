@@ -1,4 +1,4 @@
-"""The commands that walk over a database. None of them is atomic.
+"""The commands that walk over a database, and long deletes. None of them is atomic.
 
 A ``SCAN`` cursor is a hash of the next key, so that every proxy can go on from it. The proxy that
 gave it out remembers the key. Any other searches for it, and starts over if it is gone: Redis
@@ -7,9 +7,10 @@ allows duplicates.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import Any, Final
+from itertools import batched
+from typing import Any, Final, Self
 
 import mmh3
 from twisted.internet.defer import TimeoutError as TimedOut
@@ -31,11 +32,13 @@ CURSOR_MAX: Final = (1 << 53) - 1
 COUNT_MIN: Final = 100
 COUNT_MAX: Final = 10_000
 DELETED_AT_ONCE: Final = 500
+PIECE_KEYS: Final = 2000
+"""Of a long ``DEL``. Each piece costs a commit in every partition, and must fit the timeout."""
 STEPS_AT_ONCE: Final = 4 << 20
 
 
 class Keyspace:
-    """Each method takes the prefix of a database, and the arguments of its command."""
+    """Each method but `delete` takes the prefix of a database, and the arguments of its command."""
 
     def __init__(
         self, reactor: Any, client: Client, timeout_seconds: float, random: Callable[[], float]
@@ -92,25 +95,23 @@ class Keyspace:
         """``ASYNC`` waits, too: later commands must not see the keys."""
         if [word.upper() for word in words] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise Error(SYNTAX)
-        has_deleted = False
-        try:
+        with _Deletion(self._client) as deletion:
             for prefix in prefixes:
                 start, record, deleted = prefix, DeleteRecord(self._client, prefix), 0
                 while keys := await self._page(prefix, start):
                     await record.begin()
-                    deleted += sum((await self._client.delete_many(keys)).values())
-                    has_deleted, start = True, keys[-1] + b"\0"
+                    deleted += len(await deletion.delete(keys))
+                    start = keys[-1] + b"\0"
                 await record.end(deleted)
-        except KvtwistError as error:
-            cause = error
-            if isinstance(error, ManyFailed):
-                errors = [*error.errors.values()]
-                cause = next((e for e in errors if isinstance(e, OutcomeUnknown)), errors[0])
-                has_deleted |= bool(error.results)
-            if has_deleted:
-                raise OutcomeUnknown(f"only some keys were deleted: {cause}", advice="") from error
-            raise cause from None
         return OK
+
+    async def delete(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Delete any number of *keys*, which have their prefix. Return those that existed."""
+        deleted = set()
+        with _Deletion(self._client) as deletion:
+            for piece in batched(dict.fromkeys(keys), PIECE_KEYS, strict=False):
+                deleted.update(await deletion.delete(piece))
+        return deleted
 
     async def _matches(self, pattern: Pattern, name: bytes) -> bool:
         """Long patterns on long keys take milliseconds each: others get their turn in between."""
@@ -152,6 +153,35 @@ class Keyspace:
                 if _cursor(item.key) == cursor:
                     return item.key
         return None
+
+
+class _Deletion:
+    """A command that deletes in pieces. After its first piece, no error may say "not done"."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._has_deleted = False
+
+    async def delete(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the keys that existed."""
+        existed = await self._client.delete_many(keys)
+        self._has_deleted = True
+        return [key for key in keys if existed[key]]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if not isinstance(error, KvtwistError):
+            return
+        cause = error
+        if isinstance(error, ManyFailed):
+            errors = [*error.errors.values()]
+            cause = next((e for e in errors if isinstance(e, OutcomeUnknown)), errors[0])
+            self._has_deleted |= bool(error.results)
+        if self._has_deleted:
+            raise OutcomeUnknown(f"only some keys were deleted: {cause}", advice="") from error
+        raise cause from None
 
 
 def _cursor(key: bytes) -> int:

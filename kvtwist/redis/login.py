@@ -7,7 +7,8 @@ import re
 from typing import Final
 
 from kvtwist.redis.about import REDIS_VERSION
-from kvtwist.redis.commands.arguments import SYNTAX, integer, unknown_subcommand
+from kvtwist.redis.commands.arguments import SYNTAX, integer
+from kvtwist.redis.commands.unsupported import unknown_subcommand
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.resp import OK, Error, Reply, text_of
 

@@ -65,10 +65,12 @@ class Proxy(ProxyService):
             config,
             Store(reactor, client, timeout_seconds, limits.held_bytes_max, unix_seconds, random),
             Keyspace(reactor, client, timeout_seconds, random),
-            Scripts(self._lua.ask, self.warn),
+            Scripts(self._lua.ask, self.warn, self._log_unsupported),
             Census(reactor, client, config.databases),
             self._figures,
+            self._log_unsupported,
         )
+        self._unsupported: set[str] = set()
         self._unflushed: list[Connection] = []
         self._started = reactor.seconds()
         numbers = count(1)
@@ -94,6 +96,12 @@ class Proxy(ProxyService):
     async def _stop(self) -> None:
         await super()._stop()
         await self._lua.stop()
+
+    def _log_unsupported(self, name: str) -> None:
+        """Once for each name. Their number is bounded, so this needs no rate limit."""
+        if name not in self._unsupported:
+            self._unsupported.add(name)
+            _log.warn("refused an unsupported command: {name} (logged only once)", name=name)
 
     def flush_soon(self, connection: Connection) -> None:
         """Each write wakes a client. Done together, they interrupt the proxy less."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -13,8 +13,9 @@ from twisted.python.failure import Failure
 from kvtwist.errors import ConditionsFailed, Overloaded
 from kvtwist.redis import about
 from kvtwist.redis.census import Census
-from kvtwist.redis.commands.arguments import check_arity, unknown_subcommand
+from kvtwist.redis.commands.arguments import check_arity
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
+from kvtwist.redis.commands.unsupported import unknown_subcommand
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.redis.keyspace import Keyspace
@@ -38,6 +39,7 @@ class Shared(NamedTuple):
     """What all sessions of a proxy use.
 
     :ivar figures: for ``INFO``, by section.
+    :ivar unsupported: is told the name of each command that the proxy lacks.
     """
 
     config: ProxyConfig
@@ -46,6 +48,7 @@ class Shared(NamedTuple):
     scripts: Scripts
     census: Census
     figures: Callable[[], about.Figures]
+    unsupported: Callable[[str], None]
 
 
 class Session:
@@ -121,11 +124,20 @@ class Session:
 
     def _run(self, name: bytes, call: Call) -> Result:
         store, watched = self.shared.store, self._watched
+        if name in _DELETES and len(call.keys) > KEYS_MAX and len({*call.keys}) > KEYS_MAX:
+            return Deferred.fromCoroutine(self._delete_in_pieces(call.keys))
         if watched is None and name in _DELETES:
             return store.delete(call.keys).addCallback(_only_reply)
         if watched is None and not call.writes and len(call.keys) == 1 and name not in EVALS:
             return store.read(call)
         return store.run(Job([call], watched))
+
+    async def _delete_in_pieces(self, keys: Sequence[bytes]) -> list[Reply]:
+        """No transaction holds so many keys, and caches clear themselves with one such command."""
+        deleted = await self.shared.keyspace.delete(keys)
+        if self._watched is not None:
+            self._watched.has_changed |= not deleted.isdisjoint(self._watched.versions)
+        return [len(deleted)]
 
     def _run_of(self, requests: deque[Request]) -> list[Call]:
         calls = []

@@ -152,7 +152,7 @@ class RefusalTests(ProxyTestCase):
         self.assert_dialogue(
             (["MSET", *pairs], "-ERR nothing was changed: a command, transaction or script has"),
             (["MSETNX", *pairs[2:]], 1),
-            (["DEL", *pairs[::2]], "-ERR nothing was changed: a command, transaction or script"),
+            (["EXISTS", *pairs[::2]], "-ERR nothing was changed: a command, transaction or"),
             (["EXISTS", *pairs[2::2]], 1024),
         )
 

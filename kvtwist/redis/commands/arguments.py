@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from kvtwist.redis.resp import Error, text_of
+from kvtwist.redis.resp import Error
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
@@ -58,13 +58,6 @@ def check_arity(name: str, arity: int, count: int) -> None:
     """:param arity: the number of words, with the name; negative for at least so many."""
     if count != arity and not 0 < -arity <= count:
         raise wrong_arguments(name)
-
-
-def unknown_subcommand(command: str, action: bytes, known: str) -> Error:
-    return Error(
-        f"ERR unknown subcommand or wrong arguments for '{command} {text_of(action[:64])}': "
-        f"kvtwist has {command} {known}"
-    )
 
 
 def wrong_arguments(name: str) -> Error:

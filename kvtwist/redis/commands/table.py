@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from kvtwist.redis.commands import keys, strings
 from kvtwist.redis.commands.arguments import EX, EXAT, PX, PXAT, Databases, check_arity
 from kvtwist.redis.commands.lcs import lcs
+from kvtwist.redis.commands.unsupported import Unsupported
 from kvtwist.redis.resp import Error, Reply, Request, text_of
 from kvtwist.redis.view import View
 
@@ -101,9 +102,10 @@ def bind(request: Request, databases: Databases, here: bytes) -> Call:
     name, arguments = request[0].lower(), request[1:]
     command = COMMANDS.get(name)
     if command is None:
-        raise Error(
+        raise Unsupported(
             f"ERR unknown command '{text_of(request[0][:64])}': kvtwist serves strings, keys, "
-            "transactions and scripts, but no other data types and no pub/sub"
+            "transactions and scripts, but no other data types and no pub/sub",
+            name,
         )
     if len(request) != command.arity:
         check_arity(name.decode(), command.arity, len(request))

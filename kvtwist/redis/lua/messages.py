@@ -57,21 +57,25 @@ class Task(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The end of a script: its encoded reply, what it has logged, and its changes."""
+    """The end of a script: its encoded reply, what it has logged, and its changes.
+
+    :ivar unsupported: the names of the commands that it could not call, with spaces between them.
+    """
 
     reply: bytes
     log: bytes = b""
+    unsupported: bytes = b""
     slots: Sequence[Slot] = ()
 
     def words(self) -> Request:
-        return [_DONE, self.reply, self.log, *_words(self.slots)]
+        return [_DONE, self.reply, self.log, self.unsupported, *_words(self.slots)]
 
     @classmethod
     def read(cls, words: Request) -> Self:
         """:raises TooLarge: for `stopped`."""
         if words[0] == _STOPPED:
             raise TooLarge(words[1].decode())
-        return cls(words[1], words[2], _slots(iter(words[3:])))
+        return cls(words[1], words[2], words[3], _slots(iter(words[4:])))
 
 
 def stopped(why: str) -> Request:

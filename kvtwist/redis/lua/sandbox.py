@@ -16,6 +16,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
 from kvtwist.errors import TooLarge
 from kvtwist.redis.commands.arguments import INT64_MAX, INT64_MIN, Databases
 from kvtwist.redis.commands.table import COMMANDS, bind
+from kvtwist.redis.commands.unsupported import Unsupported
 from kvtwist.redis.lua import cjson
 from kvtwist.redis.lua.messages import COMPILE, RUN, RUN_READ_ONLY, Outcome, Slot, Task, stopped
 from kvtwist.redis.resp import (
@@ -70,6 +71,7 @@ class _Script:
         self._view = View(records, task.now_ms)
         self._may_write = task.mode == RUN
         self._log = b""
+        self._unsupported: set[str] = set()
         self._fatal: Exception | None = None  # a script may catch it, but that does not help
 
     def run(self) -> Outcome:
@@ -81,7 +83,8 @@ class _Script:
             raise self._fatal
         slots = [Slot(key, b"", 0) for key in self._view.undone]
         slots += [Slot(key, *change) for key, change in self._view.changes.items()]
-        return Outcome(encode(reply, self._task.protocol), self._log, slots)
+        unsupported = " ".join(sorted(self._unsupported)).encode()
+        return Outcome(encode(reply, self._task.protocol), self._log, unsupported, slots)
 
     def _evaluate(self, source: bytes) -> Reply:
         task, lua = self._task, self._lua
@@ -144,7 +147,8 @@ class _Script:
             words = [*map(_word, arguments)]
             if words[0].lower() not in COMMANDS:
                 name = text_of(words[0][:64])
-                raise Error(f"ERR a script cannot call '{name}': only commands on its string keys")
+                text = f"ERR a script cannot call '{name}': only commands on its string keys"
+                raise Unsupported(text, words[0])
             call = bind(words, self._databases, self._task.here)
             if call.writes and not self._may_write:
                 raise Error("ERR Write commands are not allowed from read-only scripts.")
@@ -153,6 +157,8 @@ class _Script:
                     name = text_of(key.removeprefix(self._task.here)[:128])
                     raise Error(f"ERR the script uses the key '{name}': pass it in KEYS")
         except Error as error:
+            if isinstance(error, Unsupported):
+                self._unsupported.add(error.name)
             return self._value(error)
         return self._value(call.run(self._view))
 

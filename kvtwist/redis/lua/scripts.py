@@ -28,13 +28,18 @@ class Scripts:
 
     :param ask: has the words of a `Task` answered.
     :param log: takes what a script has given to ``redis.log``.
+    :param unsupported: takes the name of each command that a script has called in vain.
     """
 
     def __init__(
-        self, ask: Callable[[Request], Deferred[Request]], log: Callable[[str], None]
+        self,
+        ask: Callable[[Request], Deferred[Request]],
+        log: Callable[[str], None],
+        unsupported: Callable[[str], None],
     ) -> None:
         self._ask = ask
         self._log = log
+        self._unsupported = unsupported
         self._sources: dict[bytes, bytes] = {}
         self._size_bytes = 0
 
@@ -88,6 +93,8 @@ class Scripts:
                     view.set(key, value, ttl_ms)
             if outcome.log:
                 self._log(f"a script says: {printable(outcome.log.decode(errors='replace'))}")
+            for name in outcome.unsupported.decode().split():
+                self._unsupported(f"{name} in a script")
             return Encoded(outcome.reply)
 
         slots = [Slot(key, view.get(key), view.ttl_ms(key)) for key in keys]

@@ -10,6 +10,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import cachelib
 import django
 import flask
 import limits
@@ -143,6 +144,16 @@ def flask_sessions(url):
     assert len(app.config["SESSION_REDIS"].keys("session:*")) == 2
 
 
+def flask_cache(url):
+    """Flask-Caching's Redis backend is this class, with this prefix."""
+    r = redis.Redis.from_url(url, socket_timeout=60)
+    cache = cachelib.RedisCache(r, key_prefix="flask_cache_")
+    assert r.set("other", 1) and cache.set("a", {"x": 1}) and cache.get("a") == {"x": 1}
+    for page in range(3):
+        assert r.mset({f"flask_cache_{page}/{n}": n for n in range(800)})
+    assert cache.clear() and not r.keys("flask_cache_*") and r.get("other") == b"1"
+
+
 def rate_limits(url):
     storage, limit = limits.storage.storage_from_string(url), limits.parse("10/hour")
     assert storage.check()
@@ -155,7 +166,16 @@ def rate_limits(url):
         assert limiter.hit(limit, "alice")
 
 
-USES = (blocking, transactions, lock, with_asyncio, django_caches, flask_sessions, rate_limits)
+USES = (
+    blocking,
+    transactions,
+    lock,
+    with_asyncio,
+    django_caches,
+    flask_sessions,
+    flask_cache,
+    rate_limits,
+)
 
 if __name__ == "__main__":
     for use in USES:

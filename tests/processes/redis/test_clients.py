@@ -31,7 +31,7 @@ class ClientTests(SynchronousTestCase):
 
     def test_python_libraries(self):
         command = (sys.executable, "-m", "tests.processes.redis.libraries", self.url)
-        self.assertEqual(len(self.output(*command, cwd=CHECKOUT).split()), 7)
+        self.assertEqual(len(self.output(*command, cwd=CHECKOUT).split()), 8)
 
     def test_moving_in_from_redis(self):
         need("redis-cli")
