@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from functools import cache
 from pathlib import Path
 
@@ -61,6 +62,19 @@ def installed(*packages: str) -> Path:
     output(directory, *install, "--disable-pip-version-check", *packages)
     output(directory, "chmod", "-R", "a+rX", ".")
     return directory
+
+
+@cache
+def scripts(*packages: str) -> Path:
+    """The ``bin`` of a virtual environment with *packages* and our dependencies, from PyPI."""
+    processes = Processes(nodes=0)
+    atexit.register(processes.close)
+    directory = processes.directory
+    ours = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"]
+    output(directory, sys.executable, "-m", "venv", "--without-pip", ".")
+    pip = (sys.executable, "-m", "pip", f"--python={directory}", "--disable-pip-version-check")
+    output(directory, *pip, "install", "--no-compile", *packages, *ours)
+    return directory / "bin"
 
 
 def python() -> tuple[str, ...]:

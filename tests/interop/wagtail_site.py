@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import atexit
 import json
-import sys
-import tomllib
 from contextlib import ExitStack, closing
-from functools import cache
-from pathlib import Path
 
 import httpx2
 
 from kvtwist.blocking import Client
-from tests.interop.programs import HANG_SECONDS, clean, lack, output
+from tests.interop.programs import HANG_SECONDS, clean, lack, output, scripts
 from tests.interop.servers import eventually
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, free_ports
 from tests.processes.postgresql import PostgresqlServer
@@ -60,19 +55,6 @@ HOME_PAGE = 3
 GIF = bytes.fromhex("47494638396101000100800000000000ffffff2c00000000010001000002024401003b")
 
 
-@cache
-def scripts(stack: tuple[str, ...]) -> Path:
-    """The ``bin`` of a virtual environment with *stack* and our dependencies. This needs PyPI."""
-    processes = Processes(nodes=0)
-    atexit.register(processes.close)
-    directory = processes.directory
-    ours = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"]
-    output(directory, sys.executable, "-m", "venv", "--without-pip", ".")
-    pip = (sys.executable, "-m", "pip", f"--python={directory}", "--disable-pip-version-check")
-    output(directory, *pip, "install", "--no-compile", *stack, *FROM_PYPI, *ours)
-    return directory / "bin"
-
-
 class Site:
     """It runs between `start` and `close`. Only its settings differ from Wagtail's template.
 
@@ -85,7 +67,7 @@ class Site:
     def __init__(self, stack: tuple[str, ...]) -> None:
         if reason := PostgresqlServer.missing():
             raise lack(reason)
-        self._scripts = scripts(stack)
+        self._scripts = scripts(*stack, *FROM_PYPI)
         self._opened = ExitStack()
         self.cluster = self._opened.enter_context(closing(Processes()))
         (self.port,) = free_ports(1)
