@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import email.policy
-import json
-from contextlib import ExitStack, closing
 
 import httpx2
 
-from kvtwist.blocking import Client
-from tests.interop.programs import HANG_SECONDS, clean, lack, output, scripts
-from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, free_ports
-from tests.processes.postgresql import PostgresqlServer
+from tests.interop.programs import HANG_SECONDS, output
+from tests.interop.sites import BaseSite
 
 FROM_PYPI = ("pretalx==2026.2.1", "gunicorn==27.0.1", "psycopg[binary]")
 
@@ -74,31 +70,19 @@ with scopes_disabled():
 """
 
 
-class Site:
-    """It runs between `start` and `close`.
-
-    :ivar cluster: it also runs the other programs, and has the settings in its directory.
-    :ivar kv: a client of the cluster, for the test's own checks.
-    :ivar tasks: its handle of Celery's queue.
-    :ivar programs: gunicorn and the worker, by name.
-    """
+class Site(BaseSite):
+    queue = "celery:", "celery"
+    variables = (
+        "DJANGO_SETTINGS_MODULE=site_settings",
+        "PRETALX_CONFIG_FILE=pretalx.cfg",
+        "CELERY_SKIP_CHECKS=1",  # a system check of pretalx sends ``LLEN`` to any broker
+    )
 
     def __init__(self) -> None:
-        if reason := PostgresqlServer.missing():
-            raise lack(reason)
-        self._scripts = scripts(*FROM_PYPI)
-        self._opened = ExitStack()
-        self.cluster = self._opened.enter_context(closing(Processes(groups=None)))
-        (self.port,) = free_ports(1)
-        self.programs = {}
+        super().__init__(*FROM_PYPI, groups=None)
 
     def start(self) -> None:
-        self.cluster.found()
-        self.database = PostgresqlServer(self.cluster)
-        client = Client(peers=self.cluster.peers, timeout_seconds=SECONDS_MAX)
-        self.kv = self._opened.enter_context(client)
-        self.tasks = self.kv.with_prefix("celery:").queue("celery")
-
+        super().start()
         directory = self.cluster.directory
         config = CONFIG.format(directory=directory, port=self.port, sql_port=self.database.port)
         (directory / "pretalx.cfg").write_text(config)
@@ -110,14 +94,6 @@ class Site:
         self.programs["gunicorn"].wait_for("Listening at", HANG_SECONDS)
         self.programs["worker"].wait_for(r"celery@\S+ ready", HANG_SECONDS)
 
-    def close(self) -> None:
-        self._opened.close()
-
-    def browser(self) -> Browser:
-        url = f"http://127.0.0.1:{self.port}"
-        client = httpx2.Client(base_url=url, timeout=HANG_SECONDS, trust_env=False)
-        return Browser(self._opened.enter_context(client))
-
     def mails(self, phrase: str) -> list[str]:
         """The recipient of each mail with *phrase* in its text, sorted."""
         files = (each.read_bytes() for each in self.cluster.directory.glob("mail/*"))
@@ -125,35 +101,12 @@ class Site:
         mails = (email.message_from_bytes(each, policy=email.policy.default) for each in whole)
         return sorted(m["To"] for m in mails if phrase in m.get_body(["plain"]).get_content())
 
-    def leader_of_tasks(self) -> Program:
-        """The node that leads the partition of the task queue."""
-        where = json.loads(self.cluster.kvcli("where", "--json", "{celery:celery}").stdout)
-        return self.cluster.nodes[int(where["leader"].removeprefix("node-"))]
-
-    def logs(self) -> str:
-        return "\n".join(f"== {name}\n{each.output}" for name, each in self.programs.items())
-
-    def _serve(self, name: str, command: str) -> None:
-        self.programs[name] = self.cluster.run(self._command(*command.split()), name)
-
-    def _command(self, script: str, *arguments: str) -> tuple[str, ...]:
-        return clean(
-            f"PYTHONPATH={self.cluster.directory}:{CHECKOUT}",
-            "PYTHONUNBUFFERED=1",
-            f"KVTWIST_PEERS={self.cluster.peers}",
-            "DJANGO_SETTINGS_MODULE=site_settings",
-            "PRETALX_CONFIG_FILE=pretalx.cfg",
-            "CELERY_SKIP_CHECKS=1",  # a system check of pretalx sends ``LLEN`` to any broker
-            f"{self._scripts}/{script}",
-            *arguments,
-        )
-
 
 class Browser:
     """A request that fails raises, and is never repeated."""
 
-    def __init__(self, client: httpx2.Client) -> None:
-        self._client = client
+    def __init__(self, site: Site) -> None:
+        self._client = site.browser()
 
     def get(self, path: str) -> httpx2.Response:
         """The page at which the redirects end."""

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.pretalx_site import ORGANISER, PASSWORD, Site
+from tests.interop.pretalx_site import ORGANISER, PASSWORD, Browser, Site
 from tests.interop.servers import eventually
 
 SPEAKERS = [f"speaker-{number}@conference.test" for number in range(6)]
@@ -32,11 +32,11 @@ class PretalxTests(SynchronousTestCase):
                 raise self.failureException(f"{error}\n{site.logs()}") from error
 
     def check(self, site):
-        organiser = site.browser()
+        organiser = Browser(site)
         organiser.get("/orga/login/")
         organiser.submit("/orga/login/", login_email=ORGANISER, login_password=PASSWORD)
         for speaker in SPEAKERS:
-            propose(site.browser(), speaker)
+            propose(Browser(site), speaker)
         for code in site.database.sql("SELECT code FROM submission_submission").split():
             organiser.submit(f"{EVENT}/submissions/{code}/accept")
 

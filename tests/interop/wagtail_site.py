@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import json
-from contextlib import ExitStack, closing
-
-import httpx2
-
-from kvtwist.blocking import Client
-from tests.interop.programs import HANG_SECONDS, clean, lack, output, scripts
+from tests.interop.programs import HANG_SECONDS, clean, output
 from tests.interop.servers import eventually
-from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes, Program, free_ports
-from tests.processes.postgresql import PostgresqlServer
+from tests.interop.sites import BaseSite
 
 DJANGO_5 = ("wagtail==7.4.5", "django==5.2.*")
 DJANGO_6 = ("wagtail==8.1.1", "django==6.1.*")
@@ -55,32 +48,21 @@ HOME_PAGE = 3
 GIF = bytes.fromhex("47494638396101000100800000000000ffffff2c00000000010001000002024401003b")
 
 
-class Site:
-    """It runs between `start` and `close`. Only its settings differ from Wagtail's template.
+class Site(BaseSite):
+    """Only its settings differ from Wagtail's template."""
 
-    :ivar cluster: it also runs the other programs, and has the project in its directory.
-    :ivar kv: a client of the cluster, for the test's own checks.
-    :ivar tasks: its handle of the task queue.
-    :ivar programs: gunicorn and the worker, by name.
-    """
+    queue = "django:", "default"
+    variables = (
+        "DJANGO_SETTINGS_MODULE=mysite.settings.production",
+        f"DJANGO_SUPERUSER_PASSWORD={PASSWORD}",
+    )
 
     def __init__(self, stack: tuple[str, ...]) -> None:
-        if reason := PostgresqlServer.missing():
-            raise lack(reason)
-        self._scripts = scripts(*stack, *FROM_PYPI)
-        self._opened = ExitStack()
-        self.cluster = self._opened.enter_context(closing(Processes()))
-        (self.port,) = free_ports(1)
-        self.programs = {}
+        super().__init__(*stack, *FROM_PYPI)
 
     def start(self, settings=""):
         """:param settings: more lines for them, for example with middleware."""
-        self.cluster.found()
-        self.database = PostgresqlServer(self.cluster)
-        client = {"peers": self.cluster.peers, "timeout_seconds": SECONDS_MAX}
-        self.kv = self._opened.enter_context(Client(**client))
-        self.tasks = self.kv.with_prefix("django:").queue("default")
-
+        super().start()
         directory = self.cluster.directory
         output(directory, *clean(f"{self._scripts}/wagtail", "start", "mysite", "."))
         ours = SETTINGS.format(sql_port=self.database.port)
@@ -92,17 +74,8 @@ class Site:
         self._serve("gunicorn", f"gunicorn --workers 2 --bind 127.0.0.1:{self.port} mysite.wsgi")
         self.programs["gunicorn"].wait_for("Listening at", HANG_SECONDS)
 
-    def close(self) -> None:
-        self._opened.close()
-
     def manage(self, *arguments: str) -> str:
         return output(self.cluster.directory, *self._command("python", "manage.py", *arguments))
-
-    def browser(self) -> httpx2.Client:
-        """A visitor with cookies of its own. Each thread needs one."""
-        url = f"http://127.0.0.1:{self.port}"
-        browser = httpx2.Client(base_url=url, timeout=HANG_SECONDS, trust_env=False)
-        return self._opened.enter_context(browser)
 
     def wait_for_tasks(self) -> None:
         """Wait until each task has succeeded, or is a dead letter."""
@@ -114,28 +87,6 @@ class Site:
             return not (pending or stats.waiting or stats.delayed or stats.running)
 
         eventually("the tasks", are_over)
-
-    def leader_of_tasks(self) -> Program:
-        """The node that leads the partition of the task queue."""
-        where = json.loads(self.cluster.kvcli("where", "--json", "{django:default}").stdout)
-        return self.cluster.nodes[int(where["leader"].removeprefix("node-"))]
-
-    def logs(self) -> str:
-        return "\n".join(f"== {name}\n{each.output}" for name, each in self.programs.items())
-
-    def _serve(self, name: str, command: str) -> None:
-        self.programs[name] = self.cluster.run(self._command(*command.split()), name)
-
-    def _command(self, script: str, *arguments: str) -> tuple[str, ...]:
-        return clean(
-            f"PYTHONPATH={CHECKOUT}",
-            "PYTHONUNBUFFERED=1",
-            f"KVTWIST_PEERS={self.cluster.peers}",
-            "DJANGO_SETTINGS_MODULE=mysite.settings.production",
-            f"DJANGO_SUPERUSER_PASSWORD={PASSWORD}",
-            f"{self._scripts}/{script}",
-            *arguments,
-        )
 
 
 class Editor:
