@@ -65,7 +65,7 @@ test-processes: $(FOR_ALL) ## run the tests with real processes and deadlines
 test-isolated: $(FOR_ALL) ## run the tests with real processes that can run beside others
 	@$(RUN_TESTS) isolated $(TIER) --slowest $(SLOWEST)
 
-test-interop: $(FOR_ALL) ## test the HTTP proxy with Consul's clients and Patroni, and compare it with Consul; test the client in application servers, and Wagtail
+test-interop: $(FOR_ALL) ## test the HTTP proxy with Consul's clients and Patroni, and compare it with Consul; test the client in application servers, Wagtail and pretalx
 	@$(RUN_TESTS) interop --slowest $(SLOWEST)
 
 NEWEST_PYTHON ?= python3.15

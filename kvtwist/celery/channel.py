@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from itertools import count
 from operator import methodcaller
+from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 from uuid import uuid4
 
@@ -81,6 +82,11 @@ class Channel(virtual.Channel):
     @cached_property
     def _jobs(self) -> Jobs:
         return Jobs(self._kv, self.connection.inbox)
+
+    @property
+    def client(self) -> SimpleNamespace:
+        """Health checks of applications ask any broker for a queue's length as if it were Redis."""
+        return SimpleNamespace(llen=self._size)
 
     def _request(self, call: Callable[[Client], _Result]) -> _Result:
         """An outage must not break a chain, or drop a retry."""

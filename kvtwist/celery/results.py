@@ -27,6 +27,11 @@ _Result = TypeVar("_Result")
 Meta = dict[str, Any]
 
 
+class ReadTimeout(BackendGetMetaError, ResultTimeout):
+    """Workers expect the first class. Callers of ``get``, which reads a chain's earlier results,
+    expect the second."""
+
+
 class ResultBackend(KeyValueStoreBackend):
     """`kvtwist.celery.backend.Backend` adds chords."""
 
@@ -94,8 +99,8 @@ class ResultBackend(KeyValueStoreBackend):
     def get(self, key: bytes) -> bytes | None:
         try:
             record = self.kv.get(key)
-        except OUTAGES as error:  # Celery's workers expect this class
-            raise BackendGetMetaError(f"cannot read {key.decode()!r}: {error}") from error
+        except OUTAGES as error:
+            raise ReadTimeout(f"cannot read {key.decode()!r}: {error}") from error
         return None if record is None else record.value
 
     def mget(self, keys: Iterable[bytes]) -> list[bytes | None]:

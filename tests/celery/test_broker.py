@@ -82,7 +82,8 @@ class QueueTests(BrokerCase):
             self.echo.apply_async(countdown=countdown)
         held = self.request()
         _, count, _ = self.channel.queue_declare("celery", passive=True)
-        self.assertEqual((count, self.app.control.purge()), (2, 3))
+        self.assertEqual((count, self.channel.client.llen("celery")), (2, 2))
+        self.assertEqual(self.app.control.purge(), 3)
         held.acknowledge()
         self.assertEqual(self.settled(), [])
 

@@ -54,6 +54,8 @@ class ResultTests(CeleryCase):
         url, options = f"kvtwist://:{free_ports(1)[0]}", {"timeout_seconds": 0.05}
         app = self.new_app(result_backend=url, result_backend_transport_options=options)
         self.assertRaises(ResultTimeout, app.AsyncResult("id").get, timeout=0.1)
+        last = app.AsyncResult("id", parent=app.AsyncResult("first"))
+        self.assertRaises(ResultTimeout, last.get, timeout=0.1)
         self.assertRaises(BackendGetMetaError, getattr, app.AsyncResult("id"), "state")
 
     def fail_writes(self, name, times):

@@ -75,7 +75,6 @@ class Site(BaseSite):
     variables = (
         "DJANGO_SETTINGS_MODULE=site_settings",
         "PRETALX_CONFIG_FILE=pretalx.cfg",
-        "CELERY_SKIP_CHECKS=1",  # a system check of pretalx sends ``LLEN`` to any broker
     )
 
     def __init__(self) -> None:
