@@ -35,7 +35,7 @@ class Backend(ResultBackend):
     """Celery makes one for each thread."""
 
     def _on_chord(self, group_id: str, call: Callable[[Chord], _Result]) -> _Result:
-        expires = self.prepare_expires(self.app.conf.get("result_chord_expires"))
+        expires = self.prepare_expires(self.app.conf.get("result_chord_expires"), float)
         return self._persist(lambda kv: call(Chord(kv, str(group_id), expires)))
 
     def apply_chord(self, header_result_args: tuple[Any, ...], body: Any, **_: Any) -> None:
@@ -88,12 +88,19 @@ class Backend(ResultBackend):
             with gathering.gather(self.kv) as gathered:
                 _send(body, values)
         except Exception as error:
-            log.exception("the chord %s has failed", group_id)
-            self.chord_error_from_stack(body, _as_chord_error(error, "Join error"))
-            self._on_chord(group_id, Chord.end)
+            self._fail_chord(group_id, body, _as_chord_error(error, "Join error"))
         else:
-            self._commit(group_id, task_id, gathered, self._missing_results(outcomes, metas))
+            try:
+                self._commit(group_id, task_id, gathered, self._missing_results(outcomes, metas))
+            except Refused as error:  # such as results that together exceed the size of a message
+                self._fail_chord(group_id, body, _as_chord_error(error, "Callback error"))
         self._on_chord(group_id, Chord.clean_up)
+
+    def _fail_chord(self, group_id: str, body: Any, error: Exception) -> None:
+        """Call this in an ``except`` block, whose traceback Celery stores."""
+        log.exception("the chord %s has failed", group_id)
+        self.chord_error_from_stack(body, error)
+        self._on_chord(group_id, Chord.end)
 
     def _missing_results(self, outcomes: list[bytes], metas: list[Meta]) -> dict[bytes, bytes]:
         wanted = {

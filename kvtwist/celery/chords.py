@@ -37,6 +37,8 @@ from kvtwist.celery.clients import escaped
 from kvtwist.errors import ConditionsFailed
 
 TOUCHES_AT_ONCE: Final = 100
+ENDED_SECONDS: Final = 86_400.0
+"""The TTL of the key ``ended`` if results do not expire."""
 
 
 class Chord(NamedTuple):
@@ -55,10 +57,17 @@ class Chord(NamedTuple):
             self.kv.delete_prefix(self._key(""))
         if shape is not None:
             self.kv.put_json(self._key("shape"), shape, ttl_seconds=self._ttl())
+            self.set_size(_count_ids(shape))
 
     def set_size(self, size: int) -> None:
-        fresh = Put(self._key("fresh"), "", self._ttl(0.5))
-        self.kv.batch(Put(self._key("size"), str(size), self._ttl()), fresh)
+        """It never shrinks: Celery 5.6 also calls this with the size of a group in the header."""
+        key, record = self._key("size"), None
+        writes = Put(key, str(size), self._ttl()), Put(self._key("fresh"), "", self._ttl(0.5))
+        while record is None or _number(record) < size:
+            with suppress(ConditionsFailed):
+                self.kv.batch(*writes, when=[Condition(key, record.version if record else 0)])
+                return
+            record = self.kv.get(key)
 
     def add_part(self, task_id: str) -> None:
         marker = self._key(f"added:{task_id}")
@@ -107,7 +116,7 @@ class Chord(NamedTuple):
         ended = self._key("ended")
         counters = [Delete(self._key(each)) for each in ("size", "added", "count", "fresh")]
         with suppress(ConditionsFailed):
-            marker = Put(ended, "", self._ttl(1))
+            marker = Put(ended, "", self.expires_seconds or ENDED_SECONDS)
             self.kv.transaction(*operations, *counters, marker, when=[Condition(ended, 0)])
 
     def clean_up(self) -> None:
@@ -129,6 +138,10 @@ class Chord(NamedTuple):
 
     def _key(self, name: str) -> str:
         return f"chord:{{{escaped(self.group_id)}}}:{name}"
+
+
+def _count_ids(shape: list[Any]) -> int:
+    return sum(_count_ids(each) if isinstance(each, list) else 1 for each in shape)
 
 
 def _number(record: Record | None) -> int:

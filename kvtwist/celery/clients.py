@@ -13,6 +13,7 @@ from celery.exceptions import ImproperlyConfigured
 
 from kvtwist.blocking import Client, calls
 from kvtwist.blocking.backend_client import BackendClient
+from kvtwist.celery.process import warn_once
 from kvtwist.client import Client as TwistedClient
 from kvtwist.client.client import PEERS_VARIABLE
 from kvtwist.errors import ConfigurationError
@@ -35,6 +36,12 @@ def client_for(url: str, transport_options: Mapping[str, Any]) -> Client:
         return client.with_prefix(f"{prefix}celery:")
     except (ConfigurationError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"cannot use {shown(url)!r}: {error}") from None
+
+
+def warn_of_ignored(transport_options: Mapping[str, Any], *known: str) -> None:
+    """:param known: the options that somebody other than `client_for` uses."""
+    if ignored := transport_options.keys() - {*OPTIONS, *known}:
+        warn_once(f"kvtwist ignores these transport options: {', '.join(sorted(ignored))}")
 
 
 def shown(url: str) -> str:

@@ -16,7 +16,7 @@ from celery.exceptions import TimeoutError as ResultTimeout
 from kombu.utils.encoding import ensure_bytes
 
 from kvtwist.blocking import Client, Record
-from kvtwist.celery.clients import client_for, shown
+from kvtwist.celery.clients import client_for, shown, warn_of_ignored
 from kvtwist.celery.outages import OUTAGES, is_outage, persist
 from kvtwist.errors import KvtwistError, ManyFailed, VersionMismatch
 
@@ -39,14 +39,16 @@ class ResultBackend(KeyValueStoreBackend):
     task_keyprefix, group_keyprefix = "result:", "group:"
 
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
-        super().__init__(app=app, url=url or "kvtwist://", **options)
+        super().__init__(app=app, url=url or "kvtwist://", expires_type=float, **options)
 
     def __reduce__(self, args: tuple[Any, ...] = (), kwargs: Meta | None = None) -> Any:
         return super().__reduce__(args, {"url": self.url, "expires": self.expires})
 
     @cached_property
     def kv(self) -> Client:
-        return client_for(self.url, self.app.conf.result_backend_transport_options or {})
+        options = self.app.conf.result_backend_transport_options or {}
+        warn_of_ignored(options, "global_keyprefix")  # the base class applies that
+        return client_for(self.url, options)
 
     def as_uri(self, include_password: bool = False) -> str:
         return shown(self.url)
@@ -117,6 +119,10 @@ class ResultBackend(KeyValueStoreBackend):
             options["on_interval"]()  # raises the error of an earlier task, not a `ChordError`
         return result.maybe_throw(propagate=propagate, callback=callback)
 
+    def iter_native(self, result: Any, *more: Any, **options: Any) -> Iterator[tuple[str, Any]]:
+        yield from super().iter_native(result, *more, **options)
+        result.on_ready()  # runs the callbacks of `GroupResult.then`
+
     def wait_for(self, task_id: str, *more: Any, **options: Any) -> Meta:
         self._ensure_not_eager()
         ((_, meta),) = self.get_many([task_id], *more, **options)
@@ -171,7 +177,8 @@ class ResultBackend(KeyValueStoreBackend):
                 with suppress(TimeoutError):
                     key = keys.pop()
                     records[key] = kv.wait(key, versions[key], timeout_seconds=wait_seconds)
-                    versions[key] *= records[key] is not None  # or each wait would end at once
+                    if records[key] is None:  # it was deleted, so each wait would end at once
+                        versions[key] = 0
             records |= kv.get_many(keys) if keys else {}
         except KvtwistError as error:
             if not is_outage(error):

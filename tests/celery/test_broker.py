@@ -156,6 +156,12 @@ class RoutingTests(BrokerCase):
         self.publish(3, "x", "other")
         self.assertIn("drops messages", self.log.lines[0])
 
+    def test_a_task_for_an_exchange_without_queues_is_logged(self):
+        self.app.control.revoke("id")  # that no worker listens is no fault
+        self.echo.apply_async(exchange="x", routing_key="k")
+        (line,) = self.log.lines
+        self.assertIn("'x' drops messages", line)
+
     def test_a_producer_keeps_the_routes_that_it_has_declared(self):
         producer, queue = self.connection.Producer(), Queue("a", Exchange("x", "topic"), "#")
         for _ in range(2):

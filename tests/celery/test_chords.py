@@ -170,6 +170,32 @@ class ChordTests(CeleryCase):
         self.work()
         self.assertTrue(result.get(timeout=0) == values)
 
+    def test_a_body_that_the_broker_refuses_fails_the_chord(self):
+        @self.app.task(shared=False)
+        def big():
+            return "x" * 9_000_000
+
+        result = chord([big.s(), big.s()])(self.echo.s().on_error(self.echo.si("errback")))
+        self.work()
+        self.assertIn("TooLarge", str(self.assertRaises(ChordError, result.get, timeout=0)))
+        self.assertEqual([each.state for each in result.parent], ["SUCCESS"] * 2)
+        self.assertEqual((self.calls, self.chord_keys()), (["errback"], [b"ended"]))
+
+    def test_an_inner_group_does_not_lower_the_size(self):
+        """Celery 5.6 reports the size of such a group under the id of the chord, at any time."""
+        set_size, echo = self.app.backend.set_chord_size, self.echo
+        self.patch(self.app.backend, "set_chord_size", lambda group_id, _: set_size(group_id, 2))
+        result = chord([echo.s(1) | group(echo.s(), echo.si(2)), echo.s(3)])(echo.s())
+        self.work()
+        self.assertEqual(result.get(timeout=0), [[1, 2], 3])
+
+    def test_an_ended_chord_expires_even_if_results_do_not(self):
+        self.app.conf.result_expires = None
+        self.start(1, 2)
+        self.work()
+        (ended,) = self.kv.scan("celery:chord:")
+        self.assertIsNotNone(ended.ttl_seconds)
+
     def test_a_node_without_transactions(self):
         other = NodeThread()
         self.addCleanup(other.stop)

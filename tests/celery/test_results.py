@@ -30,6 +30,14 @@ class ResultTests(CeleryCase):
         good.forget()
         self.assertEqual(good.state, "PENDING")
 
+    def test_waiting_for_a_group_runs_its_callback(self):
+        many = group(map(self.echo.s, range(2)))()
+        many.then(lambda result: self.calls.append(result.id))
+        self.work()
+        for _ in range(2):
+            many.get(timeout=0)
+        self.assertEqual(self.calls, [0, 1, many.id])
+
     def test_a_success_stays(self):
         backend = self.app.backend
         for state, stored in (("STARTED",) * 2, ("SUCCESS",) * 2, ("STARTED", "SUCCESS")):

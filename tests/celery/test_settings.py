@@ -6,6 +6,7 @@ import subprocess
 import sys
 from unittest import mock
 
+from celery import chord
 from celery.exceptions import ImproperlyConfigured
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
@@ -86,6 +87,20 @@ class SettingsTests(CeleryCase):
         ):
             self.assertIn(word, line)
         self.assertRaises(ImproperlyConfigured, Exchange("x", "headers")(self.channel).declare)
+
+    def test_an_option_that_the_backend_ignores_is_logged_once(self):
+        options = {"result_chord_ordered": False, "global_keyprefix": "x", "timeout_seconds": 9}
+        for _ in range(2):
+            self.new_app(result_backend_transport_options=options).backend.mark_as_done("id", 1)
+        (line,) = self.log.lines
+        self.assertEndsWith(line, ": result_chord_ordered")
+
+    def test_expiry_as_text_from_the_environment(self):
+        self.app.conf.update(result_expires="600", result_chord_expires="900")
+        result = chord([self.echo.s(1), self.echo.s(2)])(self.echo.s())
+        self.work()
+        self.assertEqual(result.get(timeout=0), [1, 2])
+        self.assertApproximates(self.kv.get(f"celery:result:{result.id}").ttl_seconds, 600, 60)
 
     def test_a_result_can_be_pickled(self):
         result = self.echo.delay(1)
