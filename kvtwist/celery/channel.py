@@ -209,7 +209,9 @@ class Channel(virtual.Channel):
         request = self._request if kv is None else lambda call: call(kv)
         envelope = envelopes.encode(message, exchange, routing_key)
         table = request(lambda kv: exchanges.read_table(kv, exchange)) if exchange else Table()
-        queues, is_broadcast = self._route(table, exchange, routing_key or "", "task" in message["headers"])
+        queues, is_broadcast = self._route(
+            table, exchange, routing_key or "", "task" in message["headers"]
+        )
         due_at = envelopes.due_at(message)
         for queue in queues:
             job = queue_of(self._kv, queue).enqueue(envelope, due_at=due_at)
@@ -218,7 +220,9 @@ class Channel(virtual.Channel):
         if is_broadcast:
             request(lambda kv: exchanges.broadcast(kv, exchange, envelope))
 
-    def _route(self, table: Table, exchange: str, routing_key: str, is_task: bool) -> tuple[list[str], bool]:
+    def _route(
+        self, table: Table, exchange: str, routing_key: str, is_task: bool
+    ) -> tuple[list[str], bool]:
         """Return the queues that get a job, and whether subscriptions may want the message."""
         if not exchange:
             if routing_key in self._subscriptions:

@@ -22,6 +22,8 @@ from kvtwist.errors import KvtwistError, ManyFailed, VersionMismatch
 
 READ_SECONDS: Final = 1.0
 """A read gets at least so long, even if its caller's timeout is shorter."""
+KEYS_PER_SECOND: Final = 2000
+"""A caller that waits for a large, slow group reads at most about so many of its keys."""
 
 _Result = TypeVar("_Result")
 Meta = dict[str, Any]
@@ -149,7 +151,8 @@ class ResultBackend(KeyValueStoreBackend):
         versions, rounds = dict.fromkeys(ids, 0), 0
         while True:
             left = end - time.monotonic()
-            wait_seconds = min(interval or 0.5, left) if rounds else 0
+            pause_seconds = max(interval or 0.5, len(versions) / KEYS_PER_SECOND)
+            wait_seconds = min(pause_seconds, left) if rounds else 0
             for key, record in self._changes(versions, wait_seconds, left):
                 versions[key], meta = record.version, self.decode_result(record.value)
                 if on_message is not None:

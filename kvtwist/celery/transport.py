@@ -11,9 +11,9 @@ from kombu.transport import virtual
 
 from kvtwist import __version__
 from kvtwist.blocking import Client
-from kvtwist.celery import gathering, process
+from kvtwist.celery import gathering
 from kvtwist.celery.channel import Channel, Declared
-from kvtwist.celery.clients import OPTIONS, client_for, shown
+from kvtwist.celery.clients import client_for, shown, warn_of_ignored
 from kvtwist.celery.inbox import Inbox
 from kvtwist.celery.outages import OUTAGES
 from kvtwist.celery.subscriptions import Subscription
@@ -57,10 +57,7 @@ class Transport(virtual.Transport):
             raise ImproperlyConfigured("kvtwist takes one URL: name its nodes as in ?peers=a:1,b:1")
         if options.get("global_keyprefix"):  # ignoring it would mix the queues of applications
             raise ImproperlyConfigured("kvtwist takes a prefix as the path of its URL")
-        if ignored := options.keys() - {*OPTIONS, *KOMBU_OPTIONS}:
-            process.warn_once(
-                f"kvtwist ignores these transport options: {', '.join(sorted(ignored))}"
-            )
+        warn_of_ignored(options, *KOMBU_OPTIONS)
         return client_for(self.client.hostname, options)
 
     @cached_property

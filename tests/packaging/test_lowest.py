@@ -17,6 +17,7 @@ from tests.processes import test_readme
 
 PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
 EXTRA_TESTS = (
+    "tests.celery",
     "tests.processes.test_engines.PostgresqlTests",
     "tests.recipes.typed.test_codecs",
     "tests.redis.test_scripts",
@@ -36,6 +37,7 @@ def pins() -> list[str]:
     extras = PROJECT["optional-dependencies"]
     texts = (
         *PROJECT["dependencies"],
+        *extras["celery"],
         *extras["sql"],
         *extras["redis"],
         *extras["typed"],
