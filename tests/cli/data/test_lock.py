@@ -79,7 +79,7 @@ class LockTests(JobCase):
         """Only a held lock has this code: not the command's failure, and not an outage."""
         self.assertEqual(self.run_command(lock, b"job", ("false",), 10, 0, 75)[0], 1)
         self.assertRaises(ConfigurationError, self.run_command, lock, b"job", ("x",), 10, None, 75)
-        self.result_of(self.client.put("job", "web-1"))
+        self.result_of(self.client.put("job", "web-1", ttl_seconds=3600))
         for seconds, wanted in ((0, 75), (2, 0)):
             code, console = self.run_command(lock, b"job", ("false",), 10, seconds, wanted)
             self.assertEqual(code, wanted)
