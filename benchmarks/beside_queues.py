@@ -213,7 +213,7 @@ def report(results: dict[str, list[Figures]]) -> Iterator[str]:
     yield "MB: the private memory of the workers and their child processes, after the drain"
     for name, figures in medians.items():
         if figures.slot_mb:
-            yield f"  a slot of {name}, with its guard: {figures.slot_mb:.1f} MB"
+            yield f"  a slot of {name}, with any guard: {figures.slot_mb:.1f} MB"
     yield "p50, p90: from before a put to the start of its handler, with idle workers\n"
     for name in results:
         queue = QUEUES[name]

@@ -41,6 +41,7 @@ ISOLATED = (
 ALWAYS_QUICK = ("tests.simulation.raft.test_simulation.BatchTests.test_batch",)
 """They are worth their seconds after every change."""
 REAL_TIME = (
+    "tests.celery.",
     "tests.chaos.test_network.",
     "tests.client.test_direct_gets.",
     "tests.client.test_django.",

@@ -74,10 +74,15 @@ class CeleryCase(SynchronousTestCase):
         while request := self.request():
             request.execute()
 
-    def drain(self, connection=None, seconds=0.2):
-        with suppress(TimeoutError):
-            while True:
-                (connection or self.connection).drain_events(timeout=seconds)
+    def drain(self, messages, count, connection=None):
+        """Deliver until *messages* has so many, and then whatever else comes soon."""
+        for _ in range(20 * SECONDS):
+            with suppress(TimeoutError):
+                while True:
+                    (connection or self.connection).drain_events(timeout=0.05)
+            if len(messages) >= count:
+                return
+        self.fail(f"only {len(messages)} of {count} have come")
 
     def settled(self):
         """The jobs, once all acknowledgements are stored."""

@@ -48,12 +48,12 @@ class QueueTests(BrokerCase):
         for number in range(5):
             self.publish(number)
         messages = self.consume(Queue("celery"), prefetch_count=3)
-        self.drain()
+        self.drain(messages, 3)
         done, again, rejected = messages
         done.ack()
         again.requeue()
         rejected.reject()
-        self.drain()
+        self.drain(messages, 6)
         later = {each.payload: each.delivery_info["redelivered"] for each in messages[3:]}
         self.assertEqual(later, {3: False, 4: False, again.payload: True})
         self.assertEqual([each.state for each in self.settled()], ["waiting"] * 3 + ["dead"])
@@ -65,7 +65,7 @@ class QueueTests(BrokerCase):
             self.connection.drain_events(timeout=SECONDS)
         with self.app.connection() as other:
             messages = self.consume(Queue("celery"), other)
-            self.drain(other)
+            self.drain(messages, 2, other)
             self.assertEqual([each.delivery_info["redelivered"] for each in messages], [False] * 2)
 
     def test_an_eta_waits_in_the_cluster(self):
@@ -117,7 +117,8 @@ class QueueTests(BrokerCase):
         self.connection.Consumer(
             [Queue("celery")], on_message=handle, on_decode_error=lambda m, _: m.ack()
         ).consume()
-        self.drain()
+        self.drain(self.log.lines, len(bad))
+        self.drain(self.calls, 1)
         self.assertEqual([each.state for each in self.settled()], ["dead"] * len(bad))
         self.assertEqual((self.calls, len(self.log.lines)), (["good"], len(bad)))
 
@@ -178,8 +179,8 @@ class BroadcastTests(BrokerCase):
         self.kv.put("celery:exchange:{all}:junk", "[")
         for number in range(20):
             self.publish(number, "all")
-        self.drain()
-        self.drain(other)
+        self.drain(first, 20)
+        self.drain(second, 20, other)
         for messages in (first, second):
             self.assertEqual([each.payload for each in messages], [*range(20)])
         self.assertEqual(
@@ -194,7 +195,7 @@ class BroadcastTests(BrokerCase):
         for key in ("other", "me"):
             self.publish(key, "reply", key)
         messages = self.consume(mine, no_ack=True)
-        self.drain()
+        self.drain(messages, 1)
         self.assertEqual([each.payload for each in messages], ["me"])
 
     def test_events_leave_nothing_behind(self):
@@ -203,7 +204,7 @@ class BroadcastTests(BrokerCase):
         with self.app.events.default_dispatcher() as dispatcher:
             dispatcher.send("worker-heartbeat")
             dispatcher.send("task-started")
-        self.drain()
+        self.drain(messages, 1)
         self.assertEqual([each.payload["type"] for each in messages], ["task-started"])
         lasting = [each.key for each in self.kv.scan() if each.ttl_seconds is None]
         self.assertEqual(lasting, [b"celery:exchange:{celeryev}"])

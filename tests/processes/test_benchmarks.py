@@ -90,7 +90,11 @@ class BenchmarkTests(SynchronousTestCase):
             "beside_queues.py --only kvcli-processes --rounds 1 --jobs 100 --compute 0.2"
         )
         self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
-        self.assertRegex(output, r"with its guard: [1-9]")
+        self.assertRegex(output, r"with any guard: [1-9]")
+
+    def test_celery(self) -> None:
+        output = self.output_of("beside_queues.py --only results-kvtwist --rounds 1 --jobs 300")
+        self.assertRegex(output, r"\nresults-kvtwist +[1-9]")
 
     def test_a_django_page_has_one_miss(self) -> None:
         output = self.output_of("django_page.py --rounds 1 --seconds 0.05")
