@@ -14,6 +14,7 @@ from typing import Any
 try:
     from celery import signals
     from celery.app.backends import BACKEND_ALIASES
+    from celery.exceptions import ImproperlyConfigured
     from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(
@@ -21,6 +22,7 @@ except ModuleNotFoundError as error:
     ) from error
 
 from kvtwist.celery import process
+from kvtwist.errors import ConfigurationError
 
 __all__: list[str] = []
 
@@ -37,5 +39,17 @@ def _worker_starts(**_: Any) -> None:
     Mingle.compatible_transports.add("kvtwist")
 
 
+def _check_backend(sender: Any, **_: Any) -> None:
+    """Otherwise the worker would run all tasks, and lose their results."""
+    from kvtwist.celery.results import ResultBackend
+
+    try:
+        if isinstance(backend := sender.app.backend, ResultBackend):
+            backend.check_settings()
+    except (ImproperlyConfigured, ConfigurationError) as error:
+        raise SystemExit(f"result_backend: {error}") from None  # a signal only logs other errors
+
+
+signals.worker_init.connect(_check_backend)
 signals.worker_init.connect(_worker_starts)
 signals.worker_process_init.connect(_worker_starts)

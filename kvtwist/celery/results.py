@@ -16,7 +16,7 @@ from celery.exceptions import TimeoutError as ResultTimeout
 from kombu.utils.encoding import ensure_bytes
 
 from kvtwist.blocking import Client, Record
-from kvtwist.celery.clients import client_for, shown, warn_of_ignored
+from kvtwist.celery.clients import client_for, on_io_thread, shown, warn_of_ignored
 from kvtwist.celery.outages import OUTAGES, is_outage, persist
 from kvtwist.errors import KvtwistError, ManyFailed, VersionMismatch
 
@@ -51,6 +51,10 @@ class ResultBackend(KeyValueStoreBackend):
         options = self.app.conf.result_backend_transport_options or {}
         warn_of_ignored(options, "global_keyprefix")  # the base class applies that
         return client_for(self.url, options)
+
+    def check_settings(self) -> None:
+        """Make the client, which reads its certificate. This needs no cluster."""
+        on_io_thread(self.kv, lambda _: None)
 
     def as_uri(self, include_password: bool = False) -> str:
         return shown(self.url)

@@ -16,6 +16,7 @@ from kvtwist.celery.channel import Channel, Declared
 from kvtwist.celery.clients import client_for, shown, warn_of_ignored
 from kvtwist.celery.inbox import Inbox
 from kvtwist.celery.outages import OUTAGES
+from kvtwist.celery.process import warn_once
 from kvtwist.celery.subscriptions import Subscription
 
 PROBE_SECONDS: Final = 2.0
@@ -56,7 +57,11 @@ class Transport(virtual.Transport):
         if len(self.client.alt) > 1:
             raise ImproperlyConfigured("kvtwist takes one URL: name its nodes as in ?peers=a:1,b:1")
         if options.get("global_keyprefix"):  # ignoring it would mix the queues of applications
-            raise ImproperlyConfigured("kvtwist takes a prefix as the path of its URL")
+            raise ImproperlyConfigured(
+                "replace global_keyprefix with a path, as in kvtwist:///shop"
+            )
+        if self.client.ssl:
+            warn_once("kvtwist ignores broker_use_ssl: it uses TLS if it has a certificate")
         warn_of_ignored(options, *KOMBU_OPTIONS)
         return client_for(self.client.hostname, options)
 

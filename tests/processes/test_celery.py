@@ -169,3 +169,15 @@ class WorkerTests(CeleryCase):
         self.assertNotIn("Connection to broker lost", worker.output)
         worker.signal(SIGTERM)
         self.assert_ends(worker)
+
+
+class SettingsTests(CeleryCase):
+    def test_a_bad_result_backend_stops_the_worker_before_its_first_task(self):
+        self.found()
+        self.site.app.send_task("any")
+        for query in ("peer=:1", "peers=:1&cert=missing.pem"):
+            worker = self.site.start("w", "--pool=solo", result_backend=f"kvtwist://?{query}")
+            self.assert_ends(worker, 1)
+            self.assertIn("result_backend: ", worker.output)
+            self.assertNotIn("Traceback", worker.output)
+        self.assertEqual(self.site.queue().stats().waiting, 1)

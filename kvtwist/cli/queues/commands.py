@@ -86,7 +86,7 @@ def queue_group() -> None:
     app:mail there, with the PREFIX app:. That of queue("app:mail") is another one, without a
     PREFIX. If both exist, choose with --prefix=app: or --prefix=''.
 
-    For a Django task, ID can also be the one that Django logs: QUEUE:JOB_ID.
+    ID can also be the id of a task that Django or Celery logs. For Celery, that reads all jobs.
 
     Looking changes nothing. Texts are escaped as by `kvcli scan`, and cut in tables; --json is
     exact. An unknown queue or job exits with 1.
@@ -155,7 +155,7 @@ async def show(
 
     Jobs come in the order of their due times, and then the dead letters. Times are in UTC. With
     --state=running, the table also has the start, the worker and the progress of each attempt.
-    On a terminal, it shows a Django task as its name and arguments.
+    On a terminal, it shows a task of Django or Celery as its name and arguments.
     """
     from kvtwist.recipes.queues.inspection import listed
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
+from kvtwist.cli.queues.celery_tasks import job_of_task
 from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def task_job_id(name: bytes, given: str) -> str | None:
 
 
 async def resolve_id(queue: Queue, name: bytes, given: str) -> str:
-    """Return the id of the job that *given* means, which may be the id that Django logs.
+    """Return the id of the job that *given* means, which may be the id that Django or Celery logs.
 
     Any id may have a colon. So a job with exactly this id wins, and the other must be a task.
     """
@@ -51,7 +52,7 @@ async def resolve_id(queue: Queue, name: bytes, given: str) -> str:
     from kvtwist.recipes.queues.model.layout import ID_BYTES_MAX, stored
 
     if (job_id := task_job_id(name, given)) is None:
-        return given
+        return await job_of_task(queue, name, given) or given
     is_valid = len(given.encode()) <= ID_BYTES_MAX
     if is_valid and await version_of_value(queue._source, stored(given)):
         return given

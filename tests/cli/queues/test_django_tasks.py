@@ -62,3 +62,12 @@ class TaskTests(QueueCommandCase):
             headers = {"task": NAME, "argsrepr": args, "kwargsrepr": kwargs}
             self.result(self.jobs.put(json.dumps({"task": NAME, "headers": headers})))
             self.assertIn(NAME + shown, self.kvcli("show", "q")[1])
+
+    def test_the_id_that_celery_logs(self):
+        name = "shop:celery:mail"
+        jobs = self.client.with_prefix("shop:celery:").queue("mail")
+        values = (json.dumps({"task": NAME, "headers": {"id": each}}) for each in ("a-1", "a-2"))
+        first, second = (self.result(jobs.put(each, delay_seconds=60)) for each in values)
+        self.assertEqual(self.objects("show", name, "a-1")[0]["id"], first)
+        self.assertEqual([self.kvcli("cancel", name, "a-1")[0] for _ in range(2)], [0, 1])
+        self.assertEqual([each.id for each in self.result(jobs.list())], [second])
