@@ -1,4 +1,4 @@
-"""kombu's channel: it declares, routes, consumes and acknowledges.
+"""kombu's channel: it declares, consumes and acknowledges. `kvtwist.celery.publishing` sends.
 
 A queue is either a queue of jobs (`kvtwist.celery.jobs`), or a subscription
 (`kvtwist.celery.subscriptions`). `Declared.is_subscription` decides.
@@ -6,29 +6,26 @@ A queue is either a queue of jobs (`kvtwist.celery.jobs`), or a subscription
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import cached_property, partial
 from itertools import count
-from operator import methodcaller
 from types import SimpleNamespace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from uuid import uuid4
 
-from celery import current_task
 from celery.exceptions import ImproperlyConfigured
-from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.transport import virtual
 
 from kvtwist.blocking import Client
-from kvtwist.celery import envelopes, exchanges, gathering, jobs, process
+from kvtwist.celery import envelopes, exchanges, jobs
 from kvtwist.celery.exchanges import Table
 from kvtwist.celery.jobs import Jobs, queue_of
-from kvtwist.celery.outages import persist, try_briefly
+from kvtwist.celery.outages import persist_in_task
 from kvtwist.celery.process import log, warn_once
+from kvtwist.celery.publishing import Exchange, publish
 from kvtwist.celery.subscriptions import Subscription
 from kvtwist.recipes.queues.claiming.attempt import Attempt
 
-_Result = TypeVar("_Result")
 _Callback = Callable[[envelopes.Message], object]
 
 
@@ -88,10 +85,6 @@ class Channel(virtual.Channel):
         """Health checks of applications ask any broker for a queue's length as if it were Redis."""
         return SimpleNamespace(llen=self._size)
 
-    def _request(self, call: Callable[[Client], _Result]) -> _Result:
-        """An outage must not break a chain, or drop a retry."""
-        return persist(self._kv, call) if current_task or gathering.active.get() else call(self._kv)
-
     # -- declare ------------------------------------------------------------------------------
 
     def exchange_declare(
@@ -105,7 +98,7 @@ class Channel(virtual.Channel):
         super().exchange_declare(exchange, type, *more, **options)
 
     def exchange_delete(self, exchange: str, **_: Any) -> None:
-        self._request(lambda kv: exchanges.delete_table(kv, exchange))
+        persist_in_task(self._kv, lambda kv: exchanges.delete_table(kv, exchange))
         self.state.exchanges.pop(exchange, None)
 
     def prepare_queue_arguments(self, arguments: dict[str, Any], **more: Any) -> dict[str, Any]:
@@ -140,7 +133,7 @@ class Channel(virtual.Channel):
                 return table._replace(type=kind, has_subscribers=True)
             return table._replace(type=kind, bindings=table.bindings | {(routing_key or "", queue)})
 
-        self._request(lambda kv: exchanges.change_table(kv, name, bound))
+        persist_in_task(self._kv, lambda kv: exchanges.change_table(kv, name, bound))
         if is_subscription:
             new = Subscription(self._kv, self.connection.inbox)
             self._subscriptions.setdefault(queue, new).bind(name, routing_key or "")
@@ -156,7 +149,7 @@ class Channel(virtual.Channel):
         if queue in self._subscriptions:
             self._subscriptions[queue].routing_keys.get(name, set()).discard(key)
         else:
-            self._request(lambda kv: exchanges.change_table(kv, name, unbound))
+            persist_in_task(self._kv, lambda kv: exchanges.change_table(kv, name, unbound))
         self.state.binding_delete(queue, name, routing_key)
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
@@ -179,10 +172,10 @@ class Channel(virtual.Channel):
             self._declared.pop(queue, None)
 
     def _size(self, queue: str) -> int:
-        if queue in self._subscriptions or self._declared.get(queue, Declared()).is_subscription(
-            ""
-        ):
-            return len(self._subscriptions[queue].messages) if queue in self._subscriptions else 0
+        if subscription := self._subscriptions.get(queue):
+            return len(subscription.messages)
+        if self._declared.get(queue, Declared()).is_subscription(""):  # it is not bound yet
+            return 0
         return queue_of(self._kv, queue).stats().waiting
 
     def _purge(self, queue: str) -> int:
@@ -193,52 +186,15 @@ class Channel(virtual.Channel):
     def basic_publish(
         self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any
     ) -> None:
-        if message["properties"].get("priority"):
-            warn_once("kvtwist ignores priorities: send urgent tasks to a queue of their own")
-        is_transient = message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
-        is_notice = is_transient and "task" not in message["headers"]
-        if is_notice and process.is_worker and not current_task:
-            try_briefly(self._kv, partial(self._publish, message, exchange, routing_key))
-        else:
-            self._publish(message, exchange, routing_key)
-
-    def _publish(
-        self, message: dict[str, Any], exchange: str, routing_key: str, kv: Client | None = None
-    ) -> None:
-        """With *kv*, each request gets one try on that client."""
-        request = self._request if kv is None else lambda call: call(kv)
-        envelope = envelopes.encode(message, exchange, routing_key)
-        table = request(lambda kv: exchanges.read_table(kv, exchange)) if exchange else Table()
-        queues, is_broadcast = self._route(
-            table, exchange, routing_key or "", "task" in message["headers"]
-        )
-        due_at = envelopes.due_at(message)
-        for queue in queues:
-            job = queue_of(self._kv, queue).enqueue(envelope, due_at=due_at)
-            if not gathering.takes(self._kv, job):
-                request(methodcaller("batch", job))
-        if is_broadcast:
-            request(lambda kv: exchanges.broadcast(kv, exchange, envelope))
-
-    def _route(
-        self, table: Table, exchange: str, routing_key: str, is_task: bool
-    ) -> tuple[list[str], bool]:
-        """Return the queues that get a job, and whether subscriptions may want the message."""
-        if not exchange:
-            if routing_key in self._subscriptions:
-                raise _no_task_queue(routing_key)
-            return [routing_key], False
-        # Somebody may have deleted the table since this connection has declared its queues.
-        bindings = table.bindings | {
+        if not exchange and routing_key in self._subscriptions:
+            raise _no_task_queue(routing_key)
+        kind = self.state.exchanges.get(exchange, {}).get("type")
+        bindings = {
             (each.routing_key or "", each.queue)
             for each in self.state.bindings
             if each.exchange == exchange and each.queue not in self._subscriptions
         }
-        kind = self.typeof(exchange, table.type)
-        queues = sorted(_matching(kind, exchange, bindings, routing_key))
-        if (bindings or is_task) and not (queues or table.has_subscribers):
-            warn_once(f"the exchange {exchange!r} drops messages with the key {routing_key!r}")
-        return queues, table.has_subscribers or not bindings
+        publish(self._kv, message, Exchange(exchange, kind, bindings), routing_key)
 
     # -- consume ------------------------------------------------------------------------------
 
@@ -294,9 +250,8 @@ class Channel(virtual.Channel):
             message = envelopes.decode(envelope, self, next(self._tags))
             exchange, key = message.delivery_info["exchange"], message.delivery_info["routing_key"]
             bindings = [(each, "") for each in subscription.routing_keys[exchange]]
-            return (
-                message if _matching(self.typeof(exchange), exchange, bindings, key or "") else None
-            )
+            is_bound = exchanges.matching(self.typeof(exchange).type, bindings, key or "")
+            return message if is_bound else None
         except (KeyError, TypeError, ValueError) as error:
             log.error("a broadcast is dropped: %r", error)
             return None
@@ -357,14 +312,6 @@ class Channel(virtual.Channel):
         if not self.closed and "_jobs" in vars(self):
             self._jobs.close()
         super().close()
-
-
-def _matching(
-    kind: Any, exchange: str, bindings: Iterable[tuple[str, str]], routing_key: str
-) -> set[str]:
-    """The queues of those *bindings* that an exchange of this *kind* chooses."""
-    table = [kind.prepare_bind(queue, exchange, key, None) for key, queue in bindings]
-    return {*kind.lookup(table, exchange, routing_key, None)}
 
 
 def _no_task_queue(queue: str) -> Any:

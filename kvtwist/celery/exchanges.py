@@ -9,9 +9,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 from uuid import uuid4
+
+from kombu.transport.virtual.exchange import STANDARD_EXCHANGE_TYPES
 
 from kvtwist.blocking import Client, Record
 from kvtwist.celery.clients import escaped
@@ -30,6 +32,13 @@ class Table(NamedTuple):
     type: str = "direct"
     bindings: frozenset[tuple[str, str]] = frozenset()
     has_subscribers: bool = False
+
+
+def matching(type: str, bindings: Iterable[tuple[str, str]], routing_key: str) -> list[str]:
+    """The queues of those *bindings* that an exchange of this *type* chooses."""
+    kind = STANDARD_EXCHANGE_TYPES[type](channel=None)
+    table = [kind.prepare_bind(queue, "", key, None) for key, queue in bindings]
+    return sorted({*kind.lookup(table, "", routing_key, None)})
 
 
 def read_table(kv: Client, exchange: str) -> Table:

@@ -10,10 +10,11 @@ from math import inf
 from threading import current_thread, main_thread
 from typing import Final, TypeVar
 
+from celery import current_task
 from celery.utils import log as celery_log
 
 from kvtwist.blocking import Client
-from kvtwist.celery import process
+from kvtwist.celery import gathering, process
 from kvtwist.celery.clients import on_io_thread
 from kvtwist.errors import DiskFull, ManyFailed, OutcomeUnknown, Overloaded, Unavailable
 
@@ -46,6 +47,16 @@ def persist(kv: Client, call: Callable[[Client], _Result], retries_max: float = 
             process.log.warning("the worker waits for the cluster, and then writes: %s", error)
             time.sleep(PAUSE_SECONDS)
     raise AssertionError("unreachable: counting never ends")
+
+
+def is_in_task() -> bool:
+    """The end of a chord counts too, which a worker can also reach outside of a task."""
+    return bool(current_task or gathering.active.get())
+
+
+def persist_in_task(kv: Client, call: Callable[[Client], _Result]) -> _Result:
+    """For the broker's requests. An outage must not break a chain, or drop a retry."""
+    return persist(kv, call) if is_in_task() else call(kv)
 
 
 def try_briefly(kv: Client, call: Callable[[Client], object]) -> None:

@@ -5,17 +5,15 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Any, Final
 
-from celery import current_task
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
 from kvtwist import __version__
 from kvtwist.blocking import Client
-from kvtwist.celery import gathering
 from kvtwist.celery.channel import Channel, Declared
 from kvtwist.celery.clients import client_for, shown, warn_of_ignored
 from kvtwist.celery.inbox import Inbox
-from kvtwist.celery.outages import OUTAGES
+from kvtwist.celery.outages import OUTAGES, is_in_task
 from kvtwist.celery.process import warn_once
 from kvtwist.celery.subscriptions import Subscription
 
@@ -77,7 +75,7 @@ class Transport(virtual.Transport):
 
     def establish_connection(self) -> Any:
         """Health checks rely on this, but a task waits through an outage later."""
-        if not (current_task or gathering.active.get()):
+        if not is_in_task():
             self.kv.with_timeout(PROBE_SECONDS).get("probe")
         return super().establish_connection()
 
