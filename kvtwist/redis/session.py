@@ -15,7 +15,7 @@ from kvtwist.redis import about
 from kvtwist.redis.census import Census
 from kvtwist.redis.commands.arguments import check_arity
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
-from kvtwist.redis.commands.unsupported import unknown_subcommand
+from kvtwist.redis.commands.unsupported import Unsupported, unknown_subcommand
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.redis.keyspace import Keyspace
@@ -186,7 +186,8 @@ class Session:
 
     def _queue(self, queued: list[Call], name: bytes, request: Request) -> Reply:
         if name in _OWN and name != b"unwatch":
-            raise Error(f"ERR kvtwist cannot run '{name.decode()}' inside MULTI")
+            text = f"ERR kvtwist cannot run '{name.decode()}' inside MULTI"
+            raise Unsupported(text, name, where="in MULTI")
         call = answered(OK) if name in _OWN else self._bind(name, request)
         limit = self._config.limits.request_bytes_max
         if self.queued_bytes + size_bytes(request) > limit:

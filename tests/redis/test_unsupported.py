@@ -26,6 +26,9 @@ class UnsupportedTests(ProxyTestCase):
             ["CONFIG SET", "SCRIPT KILL", "CLIENT <other>"],
         )
 
+    def test_what_only_a_transaction_lacks(self):
+        self.assertEqual(self.logged("KEYS *", "MULTI", "keys *", "EXEC"), ["KEYS in MULTI"])
+
     def test_scripts(self):
         """Also if the script catches the error."""
         script = "redis.pcall('secret') redis.pcall('keys', '*') redis.call('lindex', 'k', 0)"

@@ -45,18 +45,19 @@ _NAME_BYTES_MAX: Final = 64
 
 class Unsupported(Error):
     """:param words: the command, and perhaps its subcommand.
+    :param where: the proxy lacks it, unless that is everywhere.
 
     :ivar name: for the log. It is one of a fixed set, whatever the *words* are.
     """
 
-    def __init__(self, text: str, *words: bytes) -> None:
+    def __init__(self, text: str, *words: bytes, where: str = "") -> None:
         super().__init__(text)
         known = [word[:_NAME_BYTES_MAX].upper() for word in words]
         while known and b"|".join(known) not in _NAMES:
             known.pop()
         if len(known) < len(words):
             known.append(b"<other>")
-        self.name = b" ".join(known).decode()
+        self.name = f"{b' '.join(known).decode()} {where}".rstrip()
 
 
 def unknown_subcommand(command: str, action: bytes, known: str) -> Unsupported:

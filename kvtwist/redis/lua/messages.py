@@ -59,7 +59,7 @@ class Task(NamedTuple):
 class Outcome(NamedTuple):
     """The end of a script: its encoded reply, what it has logged, and its changes.
 
-    :ivar unsupported: the names of the commands that it could not call, with spaces between them.
+    :ivar unsupported: the names of the commands that it could not call, one on each line.
     """
 
     reply: bytes

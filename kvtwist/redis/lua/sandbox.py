@@ -83,7 +83,7 @@ class _Script:
             raise self._fatal
         slots = [Slot(key, b"", 0) for key in self._view.undone]
         slots += [Slot(key, *change) for key, change in self._view.changes.items()]
-        unsupported = " ".join(sorted(self._unsupported)).encode()
+        unsupported = "\n".join(sorted(self._unsupported)).encode()
         return Outcome(encode(reply, self._task.protocol), self._log, unsupported, slots)
 
     def _evaluate(self, source: bytes) -> Reply:
@@ -148,7 +148,7 @@ class _Script:
             if words[0].lower() not in COMMANDS:
                 name = text_of(words[0][:64])
                 text = f"ERR a script cannot call '{name}': only commands on its string keys"
-                raise Unsupported(text, words[0])
+                raise Unsupported(text, words[0], where="in a script")
             call = bind(words, self._databases, self._task.here)
             if call.writes and not self._may_write:
                 raise Error("ERR Write commands are not allowed from read-only scripts.")

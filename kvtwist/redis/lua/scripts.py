@@ -93,8 +93,8 @@ class Scripts:
                     view.set(key, value, ttl_ms)
             if outcome.log:
                 self._log(f"a script says: {printable(outcome.log.decode(errors='replace'))}")
-            for name in outcome.unsupported.decode().split():
-                self._unsupported(f"{name} in a script")
+            for name in outcome.unsupported.decode().splitlines():
+                self._unsupported(name)
             return Encoded(outcome.reply)
 
         slots = [Slot(key, view.get(key), view.ttl_ms(key)) for key in keys]
