@@ -2,11 +2,14 @@
 
 import json
 from datetime import UTC, datetime, timedelta
+from select import select
+from unittest import mock
 
 from celery.exceptions import ImproperlyConfigured
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
+from kvtwist.celery.subscriptions import _Seen
 from tests.celery.case import SECONDS, CeleryCase
 
 
@@ -67,6 +70,34 @@ class QueueTests(BrokerCase):
             messages = self.consume(Queue("celery"), other)
             self.drain(messages, 2, other)
             self.assertEqual([each.delivery_info["redelivered"] for each in messages], [False] * 2)
+
+    def test_nothing_is_delivered_after_a_cancel_that_the_io_thread_has_yet_to_see(self):
+        self.publish(1)
+        messages, later = self.consume(Queue("celery")), []
+        self.assertTrue(select([self.connection.transport.inbox.bell], [], [], SECONDS)[0])
+        with mock.patch.object(self.channel._jobs, "_soon", later.append):
+            self.channel.basic_cancel(*self.channel._cancels)
+        self.drain(messages, 0)
+        self.channel._jobs._soon(*later)
+        self.assertEqual((messages, [each.attempts for each in self.settled()]), ([], [0]))
+
+    def test_no_ack_multiple_and_recover(self):
+        for number in range(4):
+            self.publish(number)
+        self.channel.basic_get("celery", no_ack=True)
+        _, second, last = (self.channel.basic_get("celery") for _ in range(3))
+        second.ack(multiple=True)
+        self.channel.basic_recover(requeue=True)
+        (job,) = self.settled()
+        self.assertEqual((job.state, json.loads(job.value)["body"]), ("waiting", str(last.payload)))
+
+    def test_a_message_may_return_any_number_of_times(self):
+        self.publish(1)
+        messages = self.consume(Queue("celery"))
+        for _ in range(10):
+            self.connection.drain_events(timeout=SECONDS)
+            messages.pop().requeue()
+        self.assertEqual([each.state for each in self.settled()], ["waiting"])
 
     def test_an_eta_waits_in_the_cluster(self):
         due = datetime.now(UTC) + timedelta(hours=1)
@@ -186,6 +217,11 @@ class BroadcastTests(BrokerCase):
         self.assertEqual(
             [(each.name, each.waiting) for each in self.kv.queues()], [(b"celery:stored", 20)]
         )
+
+    def test_a_change_that_a_watch_repeats_is_no_new_message(self):
+        changes, seen = ((1, b"a"), (1, b"b"), (1, b"a"), (2, b"c"), (1, b"b"), (2, b"c")), _Seen()
+        new = [key for version, key in changes if seen.is_new(version, key)]
+        self.assertEqual(new, [b"a", b"b", b"c"])
 
     def test_a_reply_before_its_consumer(self):
         mine = Queue(

@@ -1,5 +1,7 @@
 """Each part counts once, and the body is sent once."""
 
+from unittest import mock
+
 from celery import chord, group
 from celery.exceptions import ChordError
 
@@ -109,6 +111,20 @@ class ChordTests(CeleryCase):
         self.finish(last)
         self.assertEqual(self.jobs.stats().waiting, 1)
 
+    def test_a_worker_that_finds_the_parts_cleaned_up_fails_nothing(self):
+        result = self.start(1, 2)
+        (first, last), outcomes = self.parts(), Chord.outcomes
+
+        def overtaken(chord):
+            self.patch(Chord, "outcomes", outcomes)
+            self.finish(first)
+            return outcomes(chord)
+
+        self.finish(first)
+        self.patch(Chord, "outcomes", overtaken)
+        self.finish(last)
+        self.assertEqual((result.state, self.jobs.stats().waiting), ("PENDING", 1))
+
     def test_the_body_starts_after_all_results(self):
         result = self.start(1, 2)
         self.patch(self.app.backend, "store_result", lambda *_, **__: None)  # they are slow
@@ -149,7 +165,8 @@ class ChordTests(CeleryCase):
     def test_a_part_adds_another(self):
         @self.app.task(bind=True, shared=False)
         def more(task):
-            task.add_to_chord(self.echo.s("added"))
+            added = task.add_to_chord(self.echo.s("added"))
+            task.backend.add_to_chord(task.request.group, added)  # as after an outage
             return "first"
 
         result = chord([more.s(), self.echo.s("second")])(self.echo.s())
@@ -167,6 +184,11 @@ class ChordTests(CeleryCase):
     def test_a_body_beyond_the_size_of_a_transaction(self):
         values = ["x" * 2_500_000] * 2
         result = self.start(*values)
+        with mock.patch.object(self.app.backend, "store_result"):  # it is slow
+            for part in self.parts():
+                self.finish(part)
+        # The last part's success would keep Celery from running it again after a crash.
+        self.assertEqual([each.state for each in result.parent], ["SUCCESS", "PENDING"])
         self.work()
         self.assertTrue(result.get(timeout=0) == values)
 

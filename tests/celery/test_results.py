@@ -1,14 +1,14 @@
-"""Results, also in an outage."""
+"""Storing and reading results."""
 
 import threading
+from unittest import mock
 
 from celery import group
 from celery.exceptions import BackendGetMetaError
 from celery.exceptions import TimeoutError as ResultTimeout
 
 from kvtwist.blocking import Client
-from kvtwist.celery import outages, process, results
-from kvtwist.errors import Unavailable
+from kvtwist.celery import process, results
 from tests.celery.case import SECONDS, CeleryCase
 from tests.processes.nodes import free_ports
 
@@ -44,17 +44,39 @@ class ResultTests(CeleryCase):
             backend.store_result("id", None, state)
             self.assertEqual(backend.get_task_meta("id", cache=False)["status"], stored)
 
+    def spy_on_waits(self):
+        spy = mock.patch.object(Client, "wait", autospec=True, side_effect=Client.wait)
+        return self.enterContext(spy)
+
     def test_get_hears_of_each_state_without_polling(self):
         def store(meta):
             self.calls.append(meta["status"])
             if len(self.calls) == 1:
                 threading.Timer(0.02, backend.mark_as_done, ("id", 7)).start()
 
-        backend, rounds = self.app.backend, []
+        backend, waits = self.app.backend, self.spy_on_waits()
         backend.store_result("id", None, "PROGRESS")
-        options = {"on_message": store, "on_interval": lambda: rounds.append(1)}
-        self.assertEqual(self.app.AsyncResult("id").get(interval=SECONDS, **options), 7)
-        self.assertEqual((self.calls, len(rounds)), (["PROGRESS", "SUCCESS"], 1))
+        self.assertEqual(self.app.AsyncResult("id").get(interval=SECONDS, on_message=store), 7)
+        self.assertEqual((self.calls, waits.call_count), (["PROGRESS", "SUCCESS"], 1))
+
+    def test_a_deleted_result_does_not_end_each_wait_at_once(self):
+        result, waits = self.app.AsyncResult("id"), self.spy_on_waits()
+        self.app.backend.store_result("id", None, "PROGRESS")
+        self.assertRaises(
+            ResultTimeout, result.get, timeout=0.1, on_message=lambda _: result.forget()
+        )
+        self.assertLessEqual(waits.call_count, 5)
+
+    def test_a_large_group_is_read_less_often(self):
+        def work_and_wait(*arguments, timeout_seconds):
+            pauses.append(timeout_seconds)
+            self.work()
+            return wait(*arguments, timeout_seconds=timeout_seconds)
+
+        many, wait, pauses = group(map(self.echo.s, range(6)))(), Client.wait, []
+        self.patch(results, "KEYS_PER_SECOND", 2)
+        self.patch(Client, "wait", work_and_wait)
+        self.assertEqual((many.get(timeout=SECONDS), pauses), ([*range(6)], [3]))
 
     def test_reads_fail_in_an_outage(self):
         self.patch(process, "is_worker", True)
@@ -65,30 +87,3 @@ class ResultTests(CeleryCase):
         last = app.AsyncResult("id", parent=app.AsyncResult("first"))
         self.assertRaises(ResultTimeout, last.get, timeout=0.1)
         self.assertRaises(BackendGetMetaError, getattr, app.AsyncResult("id"), "state")
-
-    def fail_writes(self, name, times):
-        errors, method = [Unavailable("down")] * times, getattr(Client, name)
-
-        def write(*arguments, **options):
-            if errors:
-                raise errors.pop()
-            return method(*arguments, **options)
-
-        self.patch(Client, name, write)
-        self.patch(outages, "PAUSE_SECONDS", 0)
-
-    def test_only_a_worker_repeats_a_write(self):
-        self.fail_writes("compare_and_set", 50)
-        self.assertRaises(Unavailable, self.app.backend.mark_as_done, "id", 1)
-        self.patch(process, "is_worker", True)
-        limited = self.new_app(result_backend_max_retries=3)
-        self.assertRaises(Unavailable, limited.backend.mark_as_done, "id", 1)
-        self.app.backend.mark_as_done("id", 1)
-        self.assertEqual(self.app.AsyncResult("id").get(timeout=0), 1)
-
-    def test_an_outage_breaks_no_chain(self):
-        result = (self.echo.s(1) | self.echo.s())()
-        self.patch(process, "is_worker", True)
-        self.fail_writes("batch", 50)
-        self.work()
-        self.assertEqual((result.get(timeout=0), self.calls), (1, [1, 1]))

@@ -108,7 +108,8 @@ class NodeFaultTests(CeleryCase):
         self.lose_majority()
         self.site.open("go")
         self.until(lambda: len(self.site.notes("ended")), len(POOLS))
-        self.assertRaises(ResultTimeout, self.app.AsyncResult("none").get, timeout=3)  # a heartbeat
+        # Meanwhile each worker tries to send a heartbeat.
+        self.assertRaises(ResultTimeout, self.app.AsyncResult("none").get, timeout=3)
         end = time.monotonic() + SECONDS_MAX
         idle.signal(SIGTERM)
         for pool, worker in busy.items():

@@ -133,7 +133,8 @@ class Campaign:
         while queue.count() and time.monotonic() < end:
             self._look()
             await deferLater(self._reactor, 1)
-        if any((stats := queue.stats())[1:5]):
+        stats = queue.stats()
+        if stats.waiting or stats.delayed or stats.running or stats.dead:
             self._evidence.problems.append(f"jobs are left: {stats}")
 
     def _collect(self) -> Evidence:

@@ -1,5 +1,7 @@
 """A feed holds jobs of several queues, up to one limit."""
 
+from unittest import mock
+
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
@@ -106,6 +108,32 @@ class FeedTests(QueueCase):
         self.assertEqual(busy.seen, ["a0", "a0"])
 
     @simulated
+    async def test_room_for_a_job_that_has_gone_is_free_again(self):
+        await self.fill(2)
+        worker = Framework(self.kv, 1)
+        await self.sleep(10)
+        other = Framework(self.other, 1)
+        await self.sleep(10)
+        worker.finish()
+        await self.sleep(1)
+        await self.jobs.put("new")
+        await self.sleep(10)
+        self.assertEqual((worker.seen, other.seen), (["q0", "new"], ["q1"]))
+
+    @simulated
+    async def test_a_job_that_cannot_be_finished_returns(self):
+        await self.fill(2)
+        lines, worker = self.lines(self.kv), Framework(self.kv, 2)
+        await self.sleep(1)
+        with mock.patch.object(KV, "batch", lambda *_, **__: fail(Forbidden("no"))):
+            worker.finish()
+            worker.feed.bury(worker.held[0], "no")
+            await self.sleep(1)
+        await self.sleep(45)
+        self.assertEqual("".join(lines).count("could not be finished"), 2)
+        self.assertEqual(sorted(worker.seen), ["q0", "q0", "q1", "q1"])
+
+    @simulated
     async def test_the_limit_changes(self):
         await self.fill(20)
         worker = Framework(self.kv, 2)
@@ -144,9 +172,12 @@ class FeedTests(QueueCase):
             await self.sleep(45)
         await self.sleep(5)
         self.assertIn("has lost its claim", "".join(lines))
+        await self.jobs.put("next")
+        await self.sleep(0.1)
         first.finish()
         await self.sleep(1)
-        self.assertEqual((second.seen, await self.jobs.count()), (["q0"], 1))
+        self.assertEqual((first.seen, second.seen), (["q0", "next"], ["q0"]))
+        self.assertEqual((await self.jobs.stats()).running, 2)
 
     @simulated
     async def test_an_outage(self):
