@@ -299,7 +299,7 @@ class Channel(virtual.Channel):
             if requeue:
                 self._jobs.retry(attempt)
             else:
-                self._jobs.bury(attempt, message.fault or "the worker has rejected it")
+                self._jobs.bury(attempt, message.fault or "rejected: the worker's log says why")
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in [*self._unacknowledged]:
