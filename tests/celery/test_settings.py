@@ -4,6 +4,7 @@ import os
 import pickle
 import subprocess
 import sys
+from importlib.util import find_spec
 from unittest import mock
 
 from celery import chord
@@ -108,6 +109,8 @@ class SettingsTests(CeleryCase):
         self.assertEqual(pickle.loads(pickle.dumps(result)).get(timeout=0), 1)
 
     def test_a_django_site_keeps_its_settings(self):
+        if not find_spec("django"):
+            self.skipTest("needs Django")
         program = f"""
 from django.conf import settings
 settings.configure(KVTWIST={{"peers": {self.node.peers!r}}}, KVTWIST_PREFIX="staging:")
