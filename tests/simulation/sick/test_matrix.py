@@ -48,6 +48,12 @@ class CellTests(SynchronousTestCase):
     def test_a_restart_during_a_replay(self):
         self.passed("restart-during-replay")
 
+    def test_a_node_that_leads_one_group_while_it_replays_others(self):
+        plan = Plan("restart-during-replay", "leader", "each", 222878344, 0.0, 0.9)
+        result = Cell(plan).run()
+        self.assertLess(min(min(each) for each in result.moves.values()), 10)
+        self.assertEqual(result.failures, [])
+
     def test_a_wrong_mtu_promises_no_election(self):
         for text in self.texts("wrong-mtu", seconds=6):
             self.assertIn("MTU", text)
