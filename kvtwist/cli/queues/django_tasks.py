@@ -63,4 +63,4 @@ async def resolve_id(queue: Queue, name: bytes, given: str) -> str:
         raise ConfigurationError(
             f"ID is no task of this queue, and the id of a job has at most {ID_BYTES_MAX} bytes"
         )
-    return given
+    return await job_of_task(queue, name, given) or given

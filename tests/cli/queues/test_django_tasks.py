@@ -71,3 +71,9 @@ class TaskTests(QueueCommandCase):
         self.assertEqual(self.objects("show", name, "a-1")[0]["id"], first)
         self.assertEqual([self.kvcli("cancel", name, "a-1")[0] for _ in range(2)], [0, 1])
         self.assertEqual([each.id for each in self.result(jobs.list())], [second])
+
+    def test_an_id_of_celery_that_looks_like_one_of_django(self):
+        jobs = self.client.with_prefix("celery:").queue("mail")
+        self.result(jobs.put(json.dumps({"task": NAME, "headers": {"id": "mail:42"}})))
+        self.assertEqual(self.kvcli("cancel", "celery:mail", "mail:42")[0], 0)
+        self.assertEqual(self.result(jobs.list()), [])
