@@ -24,6 +24,7 @@ PATTERNS = (
     r"processes\.test_upgrade\.",
     # real processes under faults
     r"processes\.test_backup\.BackupTests\.test_there_and_back",
+    r"processes\.test_celery_chaos\.",
     r"processes\.test_chaos\.(?!.*interrupted)",
     r"processes\.test_lost_directory\.OwnLogsTests",
     r"processes\.test_pool_slots\.",

@@ -54,6 +54,7 @@ class Campaign:
         with ThreadPoolExecutor(PRODUCERS) as threads:
             producers = [threads.submit(self._produce, each) for each in range(PRODUCERS)]
             try:
+                await self._until_a_chord_is_accepted()
                 faults = self._disturb_nodes(seconds), self._disturb_workers(seconds)
                 await gatherResults(map(Deferred.fromCoroutine, faults), consumeErrors=True)
             finally:
@@ -62,6 +63,13 @@ class Campaign:
             producer.result()
         await self._drain()
         return self._collect()
+
+    async def _until_a_chord_is_accepted(self) -> None:
+        """A short run could otherwise fall into one outage, and have nothing to check."""
+        end, chords = time.monotonic() + SECONDS_MAX, self._evidence.chords
+        while not any(each[0] in self._accepted for each in [*chords.values()]):
+            assert time.monotonic() < end, "a healthy cluster has accepted no chord"
+            await deferLater(self._reactor, 0.1)
 
     def _produce(self, producer: int) -> None:
         random, tasks = Random(f"producer {producer} {self._seed}"), self._site.tasks
