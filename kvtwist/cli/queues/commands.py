@@ -16,6 +16,7 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.quantities import DELAY
+from kvtwist.cli.queues.celery_tasks import job_of_task
 from kvtwist.cli.queues.django_tasks import resolve_id, task_job_id
 from kvtwist.cli.queues.output import (
     print_job,
@@ -345,8 +346,11 @@ async def cancel(
         else:
             printer.line(f"{counted(number, 'job')} cancelled")
         return EXIT_OK
-    job_id = await resolve_id(named.queue, name, job_id)
+    given, job_id = job_id, await resolve_id(named.queue, name, job_id)
     is_cancelled = await named.queue.cancel(job_id)
+    # Celery's task may have been stored twice, by a send whose outcome was unknown.
+    while job_id != given and (copy := await job_of_task(named.queue, name, given)):
+        await named.queue.cancel(copy)
     if printer.as_json:
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
     return EXIT_OK if is_cancelled else await _no_job(printer, named, name, job_id)

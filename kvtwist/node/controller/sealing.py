@@ -158,8 +158,8 @@ class Sealing:
         )
 
     def _outrun(self, behind: Iterable[tuple[Replica, int]]) -> tuple[str, ...]:
-        """The wanted replicas that a switch can do without. A learner leaves the row before it. A
-        voter begins empty, which older cluster versions do not allow."""
+        """The wanted replicas that a switch can do without. The move of a learner is given up
+        first. A voter begins empty, which older cluster versions do not allow."""
         topology = self._host.topology
         if not topology.is_shared:
             return ()

@@ -45,7 +45,7 @@ _NAME_BYTES_MAX: Final = 64
 
 class Unsupported(Error):
     """:param words: the command, and perhaps its subcommand.
-    :param where: the proxy lacks it, unless that is everywhere.
+    :param where: the context in which it is refused, such as MULTI; empty for all contexts.
 
     :ivar name: for the log. It is one of a fixed set, whatever the *words* are.
     """

@@ -72,6 +72,14 @@ class TaskTests(QueueCommandCase):
         self.assertEqual([self.kvcli("cancel", name, "a-1")[0] for _ in range(2)], [0, 1])
         self.assertEqual([each.id for each in self.result(jobs.list())], [second])
 
+    def test_a_task_of_celery_that_is_stored_twice(self):
+        jobs = self.client.with_prefix("celery:").queue("mail")
+        for id in ("a-1", "a-2", "a-1"):
+            self.result(jobs.put(json.dumps({"task": NAME, "headers": {"id": id}})))
+        self.assertEqual(self.kvcli("cancel", "celery:mail", "a-1")[0], 0)
+        left = [json.loads(each.value)["headers"]["id"] for each in self.result(jobs.list())]
+        self.assertEqual(left, ["a-2"])
+
     def test_an_id_of_celery_that_looks_like_one_of_django(self):
         jobs = self.client.with_prefix("celery:").queue("mail")
         self.result(jobs.put(json.dumps({"task": NAME, "headers": {"id": "mail:42"}})))
