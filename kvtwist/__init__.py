@@ -7,7 +7,11 @@ Start a single node with ``twistd -n kvnode``, or inside your own Twisted progra
 `kvtwist.service.Node`.
 """
 
+from kvtwist.pickles import add_former_modules
+
 __version__ = "0.12.0"
+
+add_former_modules()
 
 
 def is_compiled() -> bool:

@@ -34,6 +34,7 @@ from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import EXISTS, KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.errors import TooLarge
+from kvtwist.pickles import pickled_in
 from kvtwist.wire.amp.arguments import INT64_MIN, NATURAL_MAX
 from kvtwist.wire.batches import check_size
 from kvtwist.wire.commands import RECENT, STALE
@@ -70,6 +71,7 @@ class InTransaction(Generic[_Result_co]):
     __slots__ = ()
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Put(Gives[int], InTransaction[None]):
     """An operation that writes `value` under `key`.
@@ -90,6 +92,7 @@ class Put(Gives[int], InTransaction[None]):
         return log.Put(key, value, checked_ttl(self.ttl_seconds, self.keep_ttl) or 0)
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Delete(Gives[bool], InTransaction[bool]):
     """An operation that deletes `key`. Its result is whether the key existed.
@@ -104,6 +107,7 @@ class Delete(Gives[bool], InTransaction[bool]):
         return log.Delete(prefix + checked_bytes("key", self.key), checked_version(self.version))
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Increment(Gives[Counted], InTransaction[int]):
     """An operation that adds `delta` to the number in `key`.
@@ -122,6 +126,7 @@ class Increment(Gives[Counted], InTransaction[int]):
         return log.Increment(key, checked_delta(self.delta), ttl_ms or 0)
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Touch(Gives[bool], InTransaction[bool]):
     """An operation that sets the TTL of `key`. Its result is whether the key exists.
@@ -139,6 +144,7 @@ class Touch(Gives[bool], InTransaction[bool]):
         return log.Touch(key, ttl_ms or 0, checked_version(self.version))
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Get(Gives[Record | None], InTransaction[Record | None]):
     """An operation that reads `key`. Its result is a `Record`, or ``None``.
@@ -193,6 +199,7 @@ class WholePut(Put):
         return super().checked()
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True)
 class Condition:
     """A condition for ``when=``: `key` must have this `version` before the first operation.

@@ -1,14 +1,14 @@
 """The results of the client's methods."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, TypeAlias
 
 from kvtwist.core.address import Address
 from kvtwist.core.state.outcomes import Counted
+from kvtwist.pickles import pickled_in
 
 
+@pickled_in("kvtwist.client")
 class Item(NamedTuple):
     """One `key` of a scan, with its `value` and its `version`.
 
@@ -22,6 +22,7 @@ class Item(NamedTuple):
     ttl_seconds: float | None
 
 
+@pickled_in("kvtwist.client")
 class Change(NamedTuple):
     """One change to a `key`, from a watch or a mirror.
 
@@ -36,6 +37,7 @@ class Change(NamedTuple):
     version: int
 
 
+@pickled_in("kvtwist.client")
 class Record(NamedTuple):
     """The `value` and the `version` of a key.
 
@@ -55,6 +57,7 @@ BatchResult: TypeAlias = int | bool | Counted | Record | str | None
 TransactionResult: TypeAlias = int | bool | Record | str | None
 
 
+@pickled_in("kvtwist.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallReport:
     """A finished call, as the client's ``on_call`` hook gets it.

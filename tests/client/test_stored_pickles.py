@@ -1,12 +1,16 @@
 """Pickles in users' values and in Django's cache name the module that a class had at the time."""
 
 import pickle
+import subprocess
+from pickletools import genops
+from typing import get_type_hints
 
 import django
 from django import conf
 from django.test import override_settings
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist import client, typed
 from kvtwist.client import (
     Address,
     Change,
@@ -23,6 +27,7 @@ from kvtwist.client import (
     Touch,
 )
 from kvtwist.django import cache_values
+from tests.releases import of_last, of_today
 
 VALUES = (
     Record(b"v", 7, 1.5),
@@ -58,6 +63,21 @@ PICKLED_MAP = (
     b"\x85\x94h\r\x85\x94\x85\x94)K\x00\x89h\x18(\x91\x94eb\x85\x94."
 )
 """A `PartitionMap` in a tuple, as 0.1.0 pickles it."""
+PROGRAM = """
+import pickle, sys
+loaded = pickle.loads(sys.stdin.buffer.read())  # before any import of kvtwist
+from kvtwist import client as c, typed
+tuples = (c.Record, c.Item, c.Change, c.TypedItem, c.TypedChange, c.JobInfo, c.QueueStats)
+tuples += (c.ScheduleInfo, c.WorkerInfo, typed.TypedJobInfo)
+values = [each(*range(len(each._fields))) for each in tuples]
+values += [c.Put("k", "v", 5), c.Delete("k"), c.Increment("k"), c.Touch("k", 5), c.Get("k")]
+values += [c.Condition("k", 7), c.CallReport(**dict.fromkeys(c.CallReport.__slots__))]
+"""
+
+
+def _run(release, line, pickled=b"N."):
+    command = (*release("python"), "-c", PROGRAM + line)
+    return subprocess.run(command, input=pickled, stdout=subprocess.PIPE, check=True).stdout
 
 
 class PickleTests(SynchronousTestCase):
@@ -74,6 +94,21 @@ class PickleTests(SynchronousTestCase):
             django.setup()
         with override_settings(SECRET_KEY="first"):
             self.assert_values(cache_values.decode(b"entry", SIGNATURE + PICKLED_VALUES))
+
+    def test_the_last_release_and_this_one_load_each_others_pickles(self):
+        for write, read in ((of_last, of_today), (of_today, of_last)):
+            pickled = _run(write, "sys.stdout.buffer.write(pickle.dumps(values))")
+            _run(read, "assert repr(loaded) == repr(values), loaded", pickled)
+        named = {each for _, each, _ in genops(pickled) if str(each).startswith("kvtwist")}
+        self.assertEqual(named, {"kvtwist.client", "kvtwist.typed"})
+
+    def test_annotations_can_be_resolved(self):
+        """Libraries such as pydantic look their names up in the module that a class names."""
+        classes = [getattr(client, name) for name in client.__all__]
+        renamed = [each for each in classes if getattr(each, "__module__", "") == "kvtwist.client"]
+        self.assertIn(Change, renamed)
+        for each in (*renamed, typed.TypedJobInfo):
+            self.assertTrue(get_type_hints(each))
 
     def test_a_partition_map(self):
         (loaded,) = pickle.loads(PICKLED_MAP)

@@ -3,6 +3,7 @@
 import inspect
 import pkgutil
 import re
+from annotationlib import type_repr
 from functools import cached_property
 from itertools import takewhile
 from typing import get_origin
@@ -49,7 +50,9 @@ AS_BLOCKING = (
 
 
 def annotation(value):
-    return getattr(value, "__forward_arg__", value)
+    """As it stands in the source."""
+    text = getattr(value, "__forward_arg__", value)
+    return text if isinstance(text, str) else re.sub(r"~|\b(\w+\.)+", "", type_repr(text))
 
 
 def default_of(parameter):

@@ -12,6 +12,7 @@ from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
 from kvtwist.kv.kv import KV
+from kvtwist.pickles import pickled_in
 from kvtwist.recipes.queues.claiming.progress import read_progress_text
 from kvtwist.recipes.queues.finding.clock import is_delayed
 from kvtwist.recipes.queues.finding.survey import LOCK_SECONDS, PAGE_KEYS
@@ -36,6 +37,7 @@ PASSES: Final = 3
 YEAR_10000_SECONDS: Final = 253_402_300_800.0
 
 
+@pickled_in("kvtwist.client")
 class QueueStats(NamedTuple):
     """The number of jobs in each state.
 
@@ -66,6 +68,7 @@ class _JobFields(NamedTuple):
     failed_at: float | None
 
 
+@pickled_in("kvtwist.client")
 class JobInfo(_JobFields):
     """The state of one job.
 

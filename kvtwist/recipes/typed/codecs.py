@@ -1,7 +1,5 @@
 """Converts between a program's objects and stored JSON, and names the key in errors."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -13,6 +11,7 @@ from kvtwist.api.operations import Delete, checked_bytes, checked_function
 from kvtwist.api.records import Change, Item
 from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue
+from kvtwist.pickles import pickled_in
 from kvtwist.recipes.typed import comparing, evidence
 from kvtwist.recipes.typed.comparing import Difference
 from kvtwist.recipes.typed.conversion import Conversion
@@ -27,6 +26,7 @@ Encoder: TypeAlias = Callable[[Mapping[str, T | None]], dict[str, bytes | None]]
 REASON_CHARACTERS_MAX: Final = 300
 
 
+@pickled_in("kvtwist.client")
 class TypedItem(NamedTuple, Generic[T]):
     """A key without the view's prefix, with its object, its version and its TTL."""
 
@@ -36,6 +36,7 @@ class TypedItem(NamedTuple, Generic[T]):
     ttl_seconds: float | None
 
 
+@pickled_in("kvtwist.client")
 class TypedChange(NamedTuple, Generic[T]):
     """A change of a key of a typed view. Its value is ``None`` if the key is gone."""
 

@@ -8,12 +8,14 @@ from typing import Final, NamedTuple
 from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.kv.kv import KV
+from kvtwist.pickles import pickled_in
 from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, YEAR_10000_SECONDS, prefixes
 from kvtwist.recipes.queues.model.layout import Layout
 
 _NAME_ENCODING: Final = "utf-8", "surrogateescape"
 
 
+@pickled_in("kvtwist.client")
 class WorkerInfo(NamedTuple):
     """The last report of a worker process. Its figures count only the queue that was asked.
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.kv.kv import KV
+from kvtwist.pickles import pickled_in
 from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, prefixes
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.scheduling.plan import read_progress
@@ -19,6 +20,7 @@ class _ScheduleFields(NamedTuple):
     next_at: float
 
 
+@pickled_in("kvtwist.client")
 class ScheduleInfo(_ScheduleFields):
     """A schedule of a queue. Times are in Unix seconds.
 

@@ -1,5 +1,0 @@
-"""Stored pickles name this module for `Change`, so the path must stay importable."""
-
-from kvtwist.api.records import Change
-
-__all__ = ["Change"]
