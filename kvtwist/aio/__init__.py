@@ -118,7 +118,7 @@ if TYPE_CHECKING:
         WorkerInfo,
     )
 else:
-    __getattr__, __dir__ = queue_names(__name__)
+    __getattr__, __dir__ = queue_names(__name__, "queues")
 
 
 class Scan(AsyncIterator[Item]):

@@ -16,7 +16,7 @@ from kvtwist.aio.calls import awaited
 from kvtwist.aio.recipes import Loss
 from kvtwist.aio.work import start, work_until_stopped
 from kvtwist.client import Condition, Duration, Operation, TransactionResult
-from kvtwist.client.queues import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
+from kvtwist.client.queue_exports import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.model.layout import Layout

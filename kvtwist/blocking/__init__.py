@@ -125,7 +125,7 @@ if TYPE_CHECKING:
         WorkerInfo,
     )
 else:
-    __getattr__, __dir__ = queue_names(__name__)
+    __getattr__, __dir__ = queue_names(__name__, "queues")
 
 
 class Scan(Iterator[Item]):
@@ -421,7 +421,7 @@ class Client(LoopClient, _view.HasTypedViews):
             not used for longer.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
-        import_module("kvtwist.client.queues")  # on the I/O thread, that would delay renewals
+        import_module("kvtwist.client.queue_exports")  # on the I/O thread, it would delay renewals
         return _queues_on_io_thread(self, prefix, scan_all=scan_all)
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.recipes import _Lock, entered_as
 from kvtwist.blocking.work import Threads, work_until_stopped
 from kvtwist.client import Condition, Operation, TransactionResult
-from kvtwist.client.queues import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
+from kvtwist.client.queue_exports import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.model.layout import Layout

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from kvtwist import twisted_services as twisted_services  # a stored pickle may import them later
+from kvtwist import twisted_services as twisted_services  # before a pickle imports Twisted's
 from kvtwist.api.operations import (
     Condition,
     Consistency,
@@ -98,7 +98,7 @@ __all__ = [
 TypedView: TypeAlias = _view.TypedView[Twisted, T]
 
 if TYPE_CHECKING:
-    from kvtwist.client.queues import (
+    from kvtwist.client.queue_exports import (
         Job,
         JobInfo,
         JobState,
@@ -111,4 +111,4 @@ if TYPE_CHECKING:
         WorkerInfo,
     )
 else:
-    __getattr__, __dir__ = queue_names(__name__)
+    __getattr__, __dir__ = queue_names(__name__, "queue_exports")

@@ -23,8 +23,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
-from urllib.parse import unquote
 
+from kvtwist.core.engine_url import check_url
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 
 ABSENT: Final = 0
@@ -217,14 +217,6 @@ class ExternalEngine(Protocol):
 OpenEngine: TypeAlias = Callable[[Any, str, bool], ExternalEngine]
 """Takes a reactor, the text of ``--engine``, and ``--insecure-engine``."""
 
-SCHEMES: Final = {
-    "etcd": "etcd",
-    "etcds": "etcd",
-    "postgresql": "postgresql",
-    "postgres": "postgresql",
-}
-_PASSWORD_ADVICE: Final = {"etcd": "ETCD_PASSWORD", "postgresql": "~/.pgpass or PGPASSWORD"}
-
 
 def open_engine(reactor: Any, url: str, is_insecure: bool = False) -> ExternalEngine:
     """The engine for ``--engine=URL``. It connects when it is first used.
@@ -254,24 +246,3 @@ def unprotected(place: str, remedy: str) -> ConfigurationError:
         f"{place} may be on another machine, so it needs verified TLS: {remedy}. With "
         "--insecure-engine, others on the network can read and change all data"
     )
-
-
-def check_url(url: str) -> str:
-    """The engine of *url*. No error repeats more of it than its scheme.
-
-    :raises ConfigurationError: when there is no such engine, or the URL has a password.
-    """
-    scheme, separator, rest = url.partition("://")
-    if not separator or scheme not in SCHEMES:
-        shown = f"={scheme}://..." if separator and scheme.isalnum() else ""
-        raise ConfigurationError(
-            f"--engine{shown} is not possible: use etcd://HOST:PORT,... or "
-            "postgresql://USER@HOST:PORT/DATABASE"
-        )
-    user, at, _ = rest.rpartition("@")
-    if (at and ":" in user) or "password=" in unquote(rest):
-        raise ConfigurationError(
-            "--engine has a password, which other users of this machine can see: leave it out, and "
-            f"put it into {_PASSWORD_ADVICE[SCHEMES[scheme]]}"
-        )
-    return SCHEMES[scheme]
