@@ -25,8 +25,8 @@ from harness.databases import start_etcd
 from harness.machine import facts
 from harness.script import Failed, script
 from kvtwist.blocking import Client
-from kvtwist.redis.resp import Parser
-from kvtwist.storage.external.etcd.connection import HttpConnection
+from kvtwist.gateway.engines.etcd.connection import HttpConnection
+from kvtwist.proxies.redis.resp import Parser
 from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports
 from tests.processes.databases import Gateways
 

@@ -43,9 +43,9 @@ from harness.machine import facts
 from harness.nodes import Nodes
 from harness.script import Failed, progress, react, script, seconds
 from kvtwist.client import Client, Put
-from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
+from kvtwist.runtime.gather import all_of
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.testing.disk import DiskQuality, SimulatedWorker

@@ -46,7 +46,7 @@ A write has three possible outcomes: an answer (it was done), `NotDone`, or `Out
 
 A `NotDone` from a node concerns one attempt. The client may have sent the same write before, if it
 has a session. Then the client decides what the error means for the write
-(`kvtwist.kv.sending.sessions`).
+(`kvtwist.client.sending.sessions`).
 
 An exception with a ``code`` can cross the wire. It may have *details*: the attributes that
 ``detail_names`` lists, with types that JSON has. `kvtwist.wire.codecs.error_codec` writes and reads

@@ -11,12 +11,12 @@ from time import time_ns
 from typing import Any, Final
 
 from kvtwist import __version__
-from kvtwist.api.operations import check_arguments
-from kvtwist.api.records import CallReport
+from kvtwist.client.operations import check_arguments
+from kvtwist.client.queues.model.failures import type_name
+from kvtwist.client.queues.model.layout import Layout
+from kvtwist.client.queues.model.spans import JobSpan, JobTracer, QueueNameFailed, TraceContext
+from kvtwist.client.records import CallReport
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
-from kvtwist.recipes.queues.model.failures import type_name
-from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.model.spans import JobSpan, JobTracer, QueueNameFailed, TraceContext
 
 try:
     from opentelemetry import context, metrics, trace

@@ -12,14 +12,28 @@ from types import ModuleType
 
 FORMER_MODULES = {
     "kvtwist.client": {
+        "kvtwist.api": "",
+        "kvtwist.api.operations": "Condition Delete Get Increment Put Touch",
+        "kvtwist.api.records": "CallReport Change Item Record",
         "kvtwist.client.results": "Record",
         "kvtwist.client.scan": "Item",
         "kvtwist.client.watch": "Change",
         "kvtwist.core.partition_map": "PartitionMap",
         "kvtwist.core.topology": "ClusterSettings Member",
+        "kvtwist.recipes": "",
+        "kvtwist.recipes.queues": "",
+        "kvtwist.recipes.queues.inspection": "JobInfo QueueStats",
+        "kvtwist.recipes.queues.managing": "",
+        "kvtwist.recipes.queues.managing.workers": "WorkerInfo",
+        "kvtwist.recipes.queues.scheduling": "",
+        "kvtwist.recipes.queues.scheduling.listing": "ScheduleInfo",
+        "kvtwist.recipes.typed": "",
+        "kvtwist.recipes.typed.codecs": "TypedChange TypedItem",
     },
+    "kvtwist.typed": {"kvtwist.recipes.queues.typed": "TypedJobInfo"},
 }
-"""By the public module that exports them, the classes that pickles name in each former module."""
+"""By the public module that exports them, the classes that pickles name in each former module.
+The packages of those must be importable too."""
 
 
 def pickled_in[C: type](public: str) -> Callable[[C], C]:

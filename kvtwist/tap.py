@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from typing import Any, NoReturn
 
-from kvtwist.startup import importing
+from kvtwist.runtime.startup import importing
 
 with importing():
     from twisted.internet.error import ReactorNotRunning

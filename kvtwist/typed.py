@@ -4,7 +4,7 @@ Here `TypedView`, `TypedQueue` and `TypedJob` take the form of the client as the
 ``kvtwist.blocking.TypedView[User]`` is short for ``TypedView[Blocking, User]``.
 """
 
-from kvtwist.recipes.queues.typed import (
+from kvtwist.client.queues.typed import (
     StopEvent,
     TakeOptions,
     TypedJob,
@@ -12,10 +12,10 @@ from kvtwist.recipes.queues.typed import (
     TypedQueue,
     WorkOptions,
 )
-from kvtwist.recipes.typed.codecs import Functions, ValueType
-from kvtwist.recipes.typed.forms import Asyncio, Blocking, HasForm, Twisted
-from kvtwist.recipes.typed.streams import AsyncStream, OnInvalid, Stream
-from kvtwist.recipes.typed.view import TypedView
+from kvtwist.client.typed.codecs import Functions, ValueType
+from kvtwist.client.typed.forms import Asyncio, Blocking, HasForm, Twisted
+from kvtwist.client.typed.streams import AsyncStream, OnInvalid, Stream
+from kvtwist.client.typed.view import TypedView
 
 __all__ = [
     "AsyncStream",

@@ -16,15 +16,17 @@ from tests import run
 MODULES = {
     "cli": "commands",
     "cli.cluster": "replicated_status status",
-    "client": "arguments atomic_read_errors bulk_requests dead_keys exactly_once lifetime "
-    "operations prefixes ranges results sessions transactions",
-    "client.routing": "retries slow_links",
+    "client": "arguments lifetime operations",
+    "client.connections": "slow_links",
+    "client.fanout": "bulk_requests",
+    "client.kv": "atomic_read_errors prefixes ranges transactions",
+    "client.sending": "dead_keys exactly_once results sessions retries",
     "core": "ring",
     "core.cluster": "groups meta topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
-    "paper_elections paper_membership paper_pre_vote paper_reads paper_replication "
-    "paper_snapshots paper_transfer pitfalls pitfalls_of_groups progress quiescence quorum "
-    "role_changes settings sparing stalled_disk",
+    "paper_elections paper_membership paper_pre_vote paper_reads paper_replication paper_snapshots "
+    "paper_transfer pitfalls pitfalls_of_groups progress quiescence quorum role_changes settings "
+    "sparing stalled_disk",
     "core.state": "single_put sorted_map",
     "core.status": "health",
     "node": "restore stopping",
@@ -33,21 +35,23 @@ MODULES = {
     "node.monitoring": "read_events",
     "node.partitions": "expiry",
     "node.port": "limits memory_limit",
-    "node.replication": "heartbeats slow_links slow_reads status transport",
+    "node.replication": "heartbeats status transport",
+    "node.replication.leadership": "slow_links slow_reads",
     "node.requests": "backup_server bulk_requests garbage leader_cache operations recent_reads "
     "router",
     "node.transactions": "in_doubt",
     "processes": "attacks quick_start signal_storm",
-    "redis": "atomicity",
+    "proxies.redis": "atomicity",
     "simulation.raft": "simulation",
     "storage": "backup bitflips check crashes frames logs range_cache record_cache scan_work "
     "snapshots states store watermarks worker",
     "testing": "memory_engine cluster machines",
-    "wire": "commands handshake request_id values",
+    "wire": "commands handshake request_id values write_batch",
     "wire.amp": "arguments boxes codec",
     "wire.codecs": "error_codec fast_codec fragments raft_codec replica_status",
-    "wire.connection": "connection direct_write fast_requests flow_control large_boxes link "
-    "one_way parked_requests send_queue timeouts unsent write_batch",
+    "wire.connection": "connection direct_write fast_requests flow_control large_boxes one_way "
+    "parked_requests send_queue timeouts unsent",
+    "wire.link": "link",
 }
 SINGLE = (
     [
@@ -55,15 +59,15 @@ SINGLE = (
         for name in ("Replicated", "CleanStop", "CleanStopAlone", "FullDisk", "Memory")
     ]
     + [
-        f"tests.client.test_scan.DiskTests.test_{name}"
+        f"tests.client.kv.test_scan.DiskTests.test_{name}"
         for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
     ]
     + [
-        f"tests.client.test_plain_reads.HandOverTests.test_{name}"
+        f"tests.client.fanout.test_plain_reads.HandOverTests.test_{name}"
         for name in ("a_killed_leader_fails_no_read", "values_on_a_slow_link_travel_once")
     ]
     + [
-        f"tests.client.test_snapshots.{name}"
+        f"tests.client.kv.test_snapshots.{name}"
         for name in (
             "DiskTests.test_bulk_writers",
             "TransactionTests.test_renames",
@@ -71,7 +75,7 @@ SINGLE = (
         )
     ]
     + [
-        f"tests.client.test_abandoned_writes.{name}Tests"
+        f"tests.client.sending.test_abandoned_writes.{name}Tests"
         for name in ("Gateway", "SharedLog", "DeadCoordinator")
     ]
     + [
@@ -79,7 +83,7 @@ SINGLE = (
         for layout in ("Each", "One")
         for name in ("after_a_change_of_the_leader", "a_copy_is_made_if_that_is_cheaper")
     ]
-    + ["tests.client.routing.test_table.TableTests.test_frozen"]
+    + ["tests.client.connections.test_table.TableTests.test_frozen"]
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
 )
 """Of modules whose other tests use doubles, or would repeat these."""

@@ -11,8 +11,8 @@ import kvtwist
 from kvtwist.cli.run import explain
 from kvtwist.client import Client, Condition, Increment, Put
 from kvtwist.errors import OutcomeUnknown
-from kvtwist.http.consul import replies
-from kvtwist.redis import failures
+from kvtwist.proxies.http.consul import replies
+from kvtwist.proxies.redis import failures
 from kvtwist.testing import SimulatedCluster
 from kvtwist.wire.codecs.error_codec import read_error
 

@@ -352,7 +352,7 @@ class PackageTests(SynchronousTestCase):
         self.assert_holds(
             evaluations,
             "kvtwist/cli/queues/application.py",  # imports the module that the command line names
-            "kvtwist/twisted_services.py",  # only undoes Twisted's changes to ``copyreg``
+            "kvtwist/runtime/twisted_services.py",  # only undoes Twisted's changes to ``copyreg``
         )
 
     def test_modules_and_classes_are_documented(self) -> None:

@@ -120,7 +120,7 @@ class ListTests(SynchronousTestCase):
 
     def test_the_client_sets_its_causes(self) -> None:
         """Compiled code ignores the ``from`` of a ``raise``, and callers read ``__cause__``."""
-        for name in [each for each in listed() if each.startswith("kvtwist.kv.")]:
+        for name in [each for each in listed() if each.startswith("kvtwist.client.")]:
             for node in ast.walk(ast.parse(inspect.getsource(import_module(name)))):
                 if isinstance(node, ast.Raise) and node.cause:
                     self.assertEqual(ast.unparse(node.cause), "None", f"{name}: use `raise_from`")

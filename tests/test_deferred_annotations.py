@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.queues.application import _checked_handler
+from kvtwist.client.queues.working import scopes
+from kvtwist.client.recipes.acquisition import checked_callback
 from kvtwist.otel import _check_queue_name
-from kvtwist.recipes.acquisition import checked_callback
-from kvtwist.recipes.queues.working import scopes
 
 if TYPE_CHECKING:
     from decimal import Decimal

@@ -3,14 +3,14 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Put
+from kvtwist.client.queues.model import failures, layout
+from kvtwist.client.queues.scheduling import cron, times
+from kvtwist.client.queues.working import worker
+from kvtwist.client.recipes import arguments, semaphores
 from kvtwist.core.cluster import policy, topology
 from kvtwist.core.state import commands, fields, outcomes, scan, steps
 from kvtwist.errors import TooLarge
 from kvtwist.node.limits import Limits
-from kvtwist.recipes import arguments, semaphores
-from kvtwist.recipes.queues.model import failures, layout
-from kvtwist.recipes.queues.scheduling import cron, times
-from kvtwist.recipes.queues.working import worker
 from kvtwist.testing import SimulatedCluster
 from tests.manual import DOCS
 

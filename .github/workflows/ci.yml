@@ -31,7 +31,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
-      - run: make test T="tests.client.test_forms tests.client.test_django tests.client.test_frozen_time"
+      - run: make test T="tests.client.test_forms tests.django.test_django tests.blocking.test_frozen_time"
 
   # These two only keep their files with the run. Nothing is sent to an index.
   sdist-and-pure-wheel:

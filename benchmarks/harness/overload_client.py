@@ -20,8 +20,8 @@ from twisted.internet.defer import Deferred
 
 from kvtwist import aio
 from kvtwist.client import Client
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown
-from kvtwist.kv.loops.reactor import LoopReactor
 
 KEYS = 2000
 KEYS_PER_CALL = 100

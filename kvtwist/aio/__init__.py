@@ -20,7 +20,6 @@ from twisted.internet.defer import Deferred
 from kvtwist.aio.blocks import decorating
 from kvtwist.aio.calls import awaited, wrapped
 from kvtwist.aio.recipes import Election, Leader, Lock, Loss, entered
-from kvtwist.api.operations import checked_bytes
 from kvtwist.client import (
     BatchResult,
     CallReport,
@@ -48,16 +47,17 @@ from kvtwist.client import Client as TwistedClient
 from kvtwist.client import Scan as TwistedScan
 from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
+from kvtwist.client.kv.watching.watch import close_with
 from kvtwist.client.lazy import queue_names
 from kvtwist.client.loop_client import Batches, LoopClient
+from kvtwist.client.operations import checked_bytes
+from kvtwist.client.queues.model.policy import ATTEMPTS_MAX, JITTER
+from kvtwist.client.recipes.arguments import TTL_SECONDS
 from kvtwist.client.transaction_types import AsyncioTransaction
-from kvtwist.kv.watching.watch import close_with
-from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-from kvtwist.recipes.typed import view as _view
-from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import Asyncio
-from kvtwist.recipes.typed.mirror import TypedMirror
+from kvtwist.client.typed import view as _view
+from kvtwist.client.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.client.typed.forms import Asyncio
+from kvtwist.client.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -417,7 +417,7 @@ class Client(LoopClient, _view.HasTypedViews):
             that jobs which have failed together do not return together.
         """
         from kvtwist.aio.queues import Queue
-        from kvtwist.recipes.queues.queue import checked_queue
+        from kvtwist.client.queues.queue import checked_queue
 
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         pauses = policy.pauses_seconds or None

@@ -17,24 +17,24 @@ from kvtwist.aio.recipes import Loss
 from kvtwist.aio.work import start, work_until_stopped
 from kvtwist.client import Condition, Duration, Operation, TransactionResult
 from kvtwist.client.queue_exports import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
-from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.queue import NamedQueue
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
-from kvtwist.recipes.queues.scheduling.times import Schedule
-from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.working.scopes import scoped
-from kvtwist.recipes.queues.working.sharing import SharingWarning
-from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.variables import TaskVariables
-from kvtwist.recipes.queues.working.worker import (
+from kvtwist.client.queues import typed as _typed_queues
+from kvtwist.client.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
+from kvtwist.client.queues.model.layout import Layout
+from kvtwist.client.queues.queue import NamedQueue
+from kvtwist.client.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.client.queues.scheduling.times import Schedule
+from kvtwist.client.queues.typed import HasTypedJobs
+from kvtwist.client.queues.working.scopes import scoped
+from kvtwist.client.queues.working.sharing import SharingWarning
+from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.client.queues.working.variables import TaskVariables
+from kvtwist.client.queues.working.worker import (
     GRACE_SECONDS,
     checked_options,
     local_worker,
 )
-from kvtwist.recipes.typed.codecs import T
-from kvtwist.recipes.typed.forms import Asyncio, R
+from kvtwist.client.typed.codecs import T
+from kvtwist.client.typed.forms import Asyncio, R
 
 __all__ = [
     "Job",

@@ -1,4 +1,4 @@
-"""`kvtwist.recipes` for asyncio.
+"""`kvtwist.client.recipes` for asyncio.
 
 A block whose lock is lost is cancelled at its next ``await``, as by ``asyncio.timeout``, and then
 raises `LockLost`. With ``cancel=False`` it goes on.
@@ -20,10 +20,10 @@ from kvtwist import client as twisted_client
 from kvtwist.aio.blocks import decorating
 from kvtwist.aio.calls import awaited, wrapped
 from kvtwist.client import Acquisition, Duration, HeldLock
+from kvtwist.client.log import StandardLog
+from kvtwist.client.recipes.acquisition import checked_callback, used_twice
+from kvtwist.client.recipes.arguments import TTL_SECONDS
 from kvtwist.errors import LockLost
-from kvtwist.kv.log import StandardLog
-from kvtwist.recipes.acquisition import checked_callback, used_twice
-from kvtwist.recipes.arguments import TTL_SECONDS
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")

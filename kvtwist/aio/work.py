@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.aio import django_jobs
-from kvtwist.recipes.queues.working import stacks
-from kvtwist.recipes.queues.working.handlers import Running, check_result
-from kvtwist.recipes.queues.working.worker import Stoppable
+from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working.handlers import Running, check_result
+from kvtwist.client.queues.working.worker import Stoppable
 
 
 def start(call: Callable[[], object], context: Context) -> Running:

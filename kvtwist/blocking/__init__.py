@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import checked_bytes
 from kvtwist.blocking import calls, direct_gets, recent_reads
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
@@ -54,17 +53,18 @@ from kvtwist.client import Scan as TwistedScan
 from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
 from kvtwist.client.json_values import from_json
+from kvtwist.client.kv.kv import KeyOrText, unique_keys
+from kvtwist.client.kv.watching.watch import Run, close_with
 from kvtwist.client.lazy import queue_names
 from kvtwist.client.loop_client import Batches, LoopClient, described
+from kvtwist.client.operations import checked_bytes
+from kvtwist.client.queues.model.policy import ATTEMPTS_MAX, JITTER
 from kvtwist.client.transaction_types import BlockingTransaction
+from kvtwist.client.typed import view as _view
+from kvtwist.client.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.client.typed.forms import Blocking
+from kvtwist.client.typed.mirror import TypedMirror
 from kvtwist.errors import KvtwistError
-from kvtwist.kv.kv import KeyOrText, unique_keys
-from kvtwist.kv.watching.watch import Run, close_with
-from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, JITTER
-from kvtwist.recipes.typed import view as _view
-from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import Blocking
-from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -395,7 +395,7 @@ class Client(LoopClient, _view.HasTypedViews):
             that jobs which have failed together do not return together.
         """
         from kvtwist.blocking.queues import Queue
-        from kvtwist.recipes.queues.queue import checked_queue
+        from kvtwist.client.queues.queue import checked_queue
 
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts, jitter)
         pauses = policy.pauses_seconds or None

@@ -23,18 +23,18 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import checked_function, checked_list
 from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
+from kvtwist.client.kv.updating.pending_records import VersionNeeded, call_with_records
+from kvtwist.client.kv.updating.user_functions import Elsewhere, ForEach
+from kvtwist.client.log import StandardLog
 from kvtwist.client.loop_client import described
-from kvtwist.concurrency.real_clock import real_seconds
-from kvtwist.forks import after_fork, notice_fork
-from kvtwist.kv.log import StandardLog
-from kvtwist.kv.loops.thread import LoopThread
-from kvtwist.kv.updating.pending_records import VersionNeeded, call_with_records
-from kvtwist.kv.updating.user_functions import Elsewhere, ForEach
-from kvtwist.recipes.acquisition import checked_callback
-from kvtwist.recipes.typed.mirror import Validation
+from kvtwist.client.loops.thread import LoopThread
+from kvtwist.client.operations import checked_function, checked_list
+from kvtwist.client.recipes.acquisition import checked_callback
+from kvtwist.client.typed.mirror import Validation
+from kvtwist.runtime.forks import after_fork, notice_fork
+from kvtwist.runtime.real_clock import real_seconds
 
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")

@@ -20,14 +20,14 @@ from math import inf
 from typing import Any, Final, TypeAlias
 
 from kvtwist.blocking.direct_socket import DirectSocket, dial, new_tag
-from kvtwist.concurrency.real_clock import real_seconds
+from kvtwist.client.connections.route import Route
+from kvtwist.client.fanout.plain_reads import one_leader, partition_of_fewest
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.sending.results import found_record, records_by_name
+from kvtwist.client.sending.runner import ATTEMPT_MS
 from kvtwist.core.ring import partition_of
-from kvtwist.forks import after_fork
-from kvtwist.kv.kv import KV
-from kvtwist.kv.results import found_record, records_by_name
-from kvtwist.kv.sending.plain_reads import one_leader, partition_of_fewest
-from kvtwist.kv.sending.route import Route
-from kvtwist.kv.sending.runner import ATTEMPT_MS
+from kvtwist.runtime.forks import after_fork
+from kvtwist.runtime.real_clock import real_seconds
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.codecs.fast_codec import GET, write_request
 from kvtwist.wire.commands import RECENT, Get, GetMany

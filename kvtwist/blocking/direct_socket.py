@@ -19,10 +19,10 @@ from itertools import count
 from typing import Any, Final
 from weakref import ref
 
-from kvtwist.concurrency.real_clock import real_seconds
+from kvtwist.client.connections.links import LIBRARY, LIMITS
 from kvtwist.errors import KvtwistError
-from kvtwist.forks import after_fork, notice_fork
-from kvtwist.kv.sending.links import LIBRARY, LIMITS
+from kvtwist.runtime.forks import after_fork, notice_fork
+from kvtwist.runtime.real_clock import real_seconds
 from kvtwist.wire.amp.boxes import ANSWER, BoxReader, FramingError
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.codecs.fast_codec import read_answer

@@ -17,8 +17,8 @@ from typing import Final
 
 from kvtwist.blocking import calls
 from kvtwist.blocking.thread_queue import ThreadQueue
-from kvtwist.forks import after_fork, notice_fork
-from kvtwist.kv.log import StandardLog, write_record
+from kvtwist.client.log import StandardLog, write_record
+from kvtwist.runtime.forks import after_fork, notice_fork
 
 RECORDS_MAX: Final = 1000
 REPORTS_MAX: Final = 10_000

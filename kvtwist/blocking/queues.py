@@ -11,32 +11,32 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from kvtwist import client as twisted_client
-from kvtwist.api.operations import Duration, checked_function
 from kvtwist.blocking import calls
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.recipes import _Lock, entered_as
 from kvtwist.blocking.work import Threads, work_until_stopped
 from kvtwist.client import Condition, Operation, TransactionResult
+from kvtwist.client.operations import Duration, checked_function
 from kvtwist.client.queue_exports import JobInfo, JobState, QueueStats, ScheduleInfo, WorkerInfo
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
-from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.queue import NamedQueue
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
-from kvtwist.recipes.queues.scheduling.times import Schedule
-from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.working.handlers import Running
-from kvtwist.recipes.queues.working.scopes import scoped
-from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.variables import ThreadVariables
-from kvtwist.recipes.queues.working.worker import (
+from kvtwist.client.queues import typed as _typed_queues
+from kvtwist.client.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
+from kvtwist.client.queues.model.layout import Layout
+from kvtwist.client.queues.queue import NamedQueue
+from kvtwist.client.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.client.queues.scheduling.times import Schedule
+from kvtwist.client.queues.typed import HasTypedJobs
+from kvtwist.client.queues.working.handlers import Running
+from kvtwist.client.queues.working.scopes import scoped
+from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.client.queues.working.variables import ThreadVariables
+from kvtwist.client.queues.working.worker import (
     GRACE_SECONDS,
     Worker,
     checked_options,
     local_worker,
 )
-from kvtwist.recipes.typed.codecs import T
-from kvtwist.recipes.typed.forms import Blocking, R
+from kvtwist.client.typed.codecs import T
+from kvtwist.client.typed.forms import Blocking, R
 
 __all__ = [
     "Job",

@@ -13,12 +13,12 @@ from typing import Any, TypeVar
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from kvtwist.api.records import Record
 from kvtwist.blocking import calls, direct_gets
 from kvtwist.blocking.direct_gets import Answered
+from kvtwist.client.kv.kv import KV, KeyOrText, whole_keys
 from kvtwist.client.loop_client import LoopClient
-from kvtwist.concurrency.real_clock import real_seconds
-from kvtwist.kv.kv import KV, KeyOrText, whole_keys
+from kvtwist.client.records import Record
+from kvtwist.runtime.real_clock import real_seconds
 
 _Client = TypeVar("_Client", bound=LoopClient)
 _Result = TypeVar("_Result")

@@ -1,4 +1,4 @@
-"""`kvtwist.recipes` for blocking programs.
+"""`kvtwist.client.recipes` for blocking programs.
 
 An election makes its Twisted object for each call. So it can be a global that is made
 before a fork.
@@ -19,9 +19,9 @@ from kvtwist.blocking import calls
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.client import Acquisition, HeldLock
+from kvtwist.client.loops.thread import LoopThread
+from kvtwist.client.recipes.acquisition import used_twice
 from kvtwist.errors import LockLost, Unavailable
-from kvtwist.kv.loops.thread import LoopThread
-from kvtwist.recipes.acquisition import used_twice
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")

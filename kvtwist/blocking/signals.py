@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from kvtwist.forks import after_fork
+from kvtwist.runtime.forks import after_fork
 
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 

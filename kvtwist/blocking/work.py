@@ -17,11 +17,11 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals
 from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
+from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working.handlers import Running, check_result
+from kvtwist.client.queues.working.worker import Stoppable
 from kvtwist.errors import Unavailable
-from kvtwist.forks import notice_fork
-from kvtwist.recipes.queues.working import stacks
-from kvtwist.recipes.queues.working.handlers import Running, check_result
-from kvtwist.recipes.queues.working.worker import Stoppable
+from kvtwist.runtime.forks import notice_fork
 
 LOOK_SECONDS: Final = 0.05
 _THREAD_NAME: Final = "kvtwist-work"

@@ -24,7 +24,7 @@ from kvtwist.celery.outages import persist_in_task
 from kvtwist.celery.process import log, warn_once
 from kvtwist.celery.publishing import Exchange, publish
 from kvtwist.celery.subscriptions import Subscription
-from kvtwist.recipes.queues.claiming.attempt import Attempt
+from kvtwist.client.queues.claiming.attempt import Attempt
 
 _Callback = Callable[[envelopes.Message], object]
 

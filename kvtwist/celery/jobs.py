@@ -19,11 +19,11 @@ from kvtwist.celery.clients import escaped, on_io_thread
 from kvtwist.celery.inbox import Inbox
 from kvtwist.celery.process import log
 from kvtwist.client import Client as TwistedClient
-from kvtwist.recipes.acquisition import unique_name
-from kvtwist.recipes.queues.claiming.attempt import Attempt
-from kvtwist.recipes.queues.managing import repair
-from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working.feed import Feed, Supply, unisolated
+from kvtwist.client.queues.claiming.attempt import Attempt
+from kvtwist.client.queues.managing import repair
+from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working.feed import Feed, Supply, unisolated
+from kvtwist.client.recipes.acquisition import unique_name
 from kvtwist.workers.reporter import Reporter
 
 CLOSE_SECONDS: Final = 5.0

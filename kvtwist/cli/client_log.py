@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from kvtwist.cli.show import Printer
+from kvtwist.client.log import Log
 from kvtwist.core.text import printable
-from kvtwist.kv.log import Log
 
 
 class PrintedLog(Log):

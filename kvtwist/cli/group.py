@@ -287,7 +287,7 @@ class Invocation:
 
         from twisted.internet.defer import Deferred
 
-        from kvtwist.kv.loops.reactor import LoopReactor
+        from kvtwist.client.loops.reactor import LoopReactor
 
         async def main() -> _Result:
             loop = asyncio.get_running_loop()

@@ -10,7 +10,7 @@ import sys
 from typing import TextIO
 
 from kvtwist.cli.signals import end_at_signals
-from kvtwist.startup import importing
+from kvtwist.runtime.startup import importing
 
 
 def main() -> None:

@@ -35,7 +35,7 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.startup import end_imports
+from kvtwist.runtime.startup import end_imports
 from kvtwist.wire.clock import make_monotonic
 
 _EXIT_CODES: tuple[tuple[type[KvtwistError], int], ...] = (
@@ -79,7 +79,7 @@ def running_reactor() -> Any:
     """For the timers of a command. ``kvcli shell`` has an asyncio loop in place of the reactor."""
     import asyncio
 
-    from kvtwist.kv.loops.reactor import LoopReactor
+    from kvtwist.client.loops.reactor import LoopReactor
 
     try:
         return LoopReactor(asyncio.get_running_loop())

@@ -42,7 +42,7 @@ from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import report_usage, usage_line
 from kvtwist.cli.words import commands_in, comment_hint, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
-from kvtwist.startup import end_imports
+from kvtwist.runtime.startup import end_imports
 
 if TYPE_CHECKING:
     from kvtwist.cli.extent import Extent
@@ -295,8 +295,8 @@ def _connect(invocation: Invocation) -> tuple[Client, Wait]:
 
     from twisted.internet.defer import Deferred, succeed
 
-    from kvtwist.kv.loops.reactor import LoopReactor
-    from kvtwist.kv.loops.thread import LoopThread
+    from kvtwist.client.loops.reactor import LoopReactor
+    from kvtwist.client.loops.thread import LoopThread
 
     thread = LoopThread()
 

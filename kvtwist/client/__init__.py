@@ -2,8 +2,15 @@
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from kvtwist import twisted_services as twisted_services  # before a pickle imports Twisted's
-from kvtwist.api.operations import (
+from kvtwist.client.client import Client
+from kvtwist.client.delete_record import DeleteRecord
+from kvtwist.client.kv.scan import Scan
+from kvtwist.client.kv.snapshots.copy import RangeCopy
+from kvtwist.client.kv.snapshots.rounds import ChangeProbe
+from kvtwist.client.kv.watching.watch import Watch
+from kvtwist.client.lazy import queue_names
+from kvtwist.client.mirror import Mirror
+from kvtwist.client.operations import (
     Condition,
     Consistency,
     Delete,
@@ -15,29 +22,24 @@ from kvtwist.api.operations import (
     Put,
     Touch,
 )
-from kvtwist.api.records import BatchResult, CallReport, Change, Item, Record, TransactionResult
-from kvtwist.client.client import Client
-from kvtwist.client.delete_record import DeleteRecord
-from kvtwist.client.lazy import queue_names
-from kvtwist.client.mirror import Mirror
+from kvtwist.client.recipes.acquisition import Acquisition
+from kvtwist.client.recipes.elections import Election, Leader
+from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.leases import Lease
+from kvtwist.client.recipes.locks import Lock
+from kvtwist.client.recipes.registrations import Registration
+from kvtwist.client.records import BatchResult, CallReport, Change, Item, Record, TransactionResult
+from kvtwist.client.typed import view as _view
+from kvtwist.client.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.client.typed.forms import Twisted
+from kvtwist.client.typed.mirror import TypedMirror
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.outcomes import Counted
-from kvtwist.kv.scan import Scan
-from kvtwist.kv.snapshots.copy import RangeCopy
-from kvtwist.kv.snapshots.rounds import ChangeProbe
-from kvtwist.kv.watching.watch import Watch
-from kvtwist.recipes.acquisition import Acquisition
-from kvtwist.recipes.elections import Election, Leader
-from kvtwist.recipes.held import HeldLock
-from kvtwist.recipes.leases import Lease
-from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.registrations import Registration
-from kvtwist.recipes.typed import view as _view
-from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
-from kvtwist.recipes.typed.forms import Twisted
-from kvtwist.recipes.typed.mirror import TypedMirror
+from kvtwist.runtime import (
+    twisted_services as twisted_services,  # before a pickle imports Twisted's
+)
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 

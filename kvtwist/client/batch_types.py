@@ -11,8 +11,8 @@ from typing import Any, TypeAlias, TypedDict, TypeVar, Unpack, cast, overload
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import Condition, Gives
-from kvtwist.recipes.held import HeldLock
+from kvtwist.client.operations import Condition, Gives
+from kvtwist.client.recipes.held import HeldLock
 
 A = TypeVar("A")
 B = TypeVar("B")

@@ -7,9 +7,9 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.log import Log
 from kvtwist.errors import KvtwistError
-from kvtwist.kv.kv import KV
-from kvtwist.kv.log import Log
 
 UNKNOWN_PARTITION: Final = -1
 """Stands for all partitions until the client has a map."""

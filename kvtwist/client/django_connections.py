@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from kvtwist.kv.log import StandardLog
+from kvtwist.client.log import StandardLog
 
 
 def is_set_up() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final, NoReturn
 
-from kvtwist.api.operations import checked_bytes
+from kvtwist.client.operations import checked_bytes
 from kvtwist.core.text import quoted
 
 JSON_TYPES: Final = frozenset[type]((dict, list, tuple, int, float, bool))

@@ -14,14 +14,6 @@ from typing import Any, Self, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import (
-    Consistency,
-    Duration,
-    checked_consistency,
-    checked_function,
-    checked_timeout,
-)
-from kvtwist.api.records import CallReport, Item
 from kvtwist.client import redirects
 from kvtwist.client.client import (
     TIMEOUT_SECONDS,
@@ -30,11 +22,19 @@ from kvtwist.client.client import (
     expected_cluster_id,
     peer_addresses,
 )
-from kvtwist.kv.log import StandardLog
-from kvtwist.kv.loops.reactor import DetachedReactor, LoopReactor
-from kvtwist.kv.prefixes import checked_prefix
-from kvtwist.kv.scan import RUN_ITEMS_MAX, Scan
-from kvtwist.kv.sending.links import abandon
+from kvtwist.client.connections.links import abandon
+from kvtwist.client.kv.prefixes import checked_prefix
+from kvtwist.client.kv.scan import RUN_ITEMS_MAX, Scan
+from kvtwist.client.log import StandardLog
+from kvtwist.client.loops.reactor import DetachedReactor, LoopReactor
+from kvtwist.client.operations import (
+    Consistency,
+    Duration,
+    checked_consistency,
+    checked_function,
+    checked_timeout,
+)
+from kvtwist.client.records import CallReport, Item
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 

@@ -5,7 +5,7 @@ Rule 1: a scan fills a new dictionary, which replaces the old one in one step.
 Rule 2: readers in other threads take no lock. Each reads one entry, or copies the dictionary, and
 both are atomic.
 
-Rule 3: after an error, the follower looks for a restored cluster (`kvtwist.kv.successor`).
+Rule 3: after an error, the follower looks for a restored cluster (`kvtwist.client.kv.successor`).
 
 Rule 4: a snapshot mirror takes all its values from a `RangeCopy`. Its watch only says when to
 refresh that.
@@ -33,16 +33,16 @@ from typing import Any, Final, Self
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import HELPER_KEY, checked_bytes
-from kvtwist.api.records import Change, Item
+from kvtwist.client.connections.links import abandon, log_if_bug
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.kv.snapshots.copy import RangeCopy
+from kvtwist.client.kv.updating.user_functions import ForEach
+from kvtwist.client.kv.watching.watch import Run
+from kvtwist.client.operations import HELPER_KEY, checked_bytes
+from kvtwist.client.records import Change, Item
 from kvtwist.core.state.scan import SNAPSHOT_BYTES_MAX
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, InvalidValue, KvtwistError, Overloaded, TooLarge, Unavailable
-from kvtwist.kv.kv import KV
-from kvtwist.kv.sending.links import abandon, log_if_bug
-from kvtwist.kv.snapshots.copy import RangeCopy
-from kvtwist.kv.updating.user_functions import ForEach
-from kvtwist.kv.watching.watch import Run
 
 PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
 """One of these comes before each new scan, so that not all mirrors of a cluster scan at once."""

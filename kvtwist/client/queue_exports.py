@@ -2,15 +2,15 @@
 
 from typing import TypeAlias
 
-from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.managing.workers import WorkerInfo
-from kvtwist.recipes.queues.queue import Queue
-from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
-from kvtwist.recipes.queues.scheduling.times import Schedule
-from kvtwist.recipes.typed.codecs import T
-from kvtwist.recipes.typed.forms import R, Twisted
+from kvtwist.client.queues import typed as _typed_queues
+from kvtwist.client.queues.inspection import JobInfo, JobState, QueueStats
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.managing.workers import WorkerInfo
+from kvtwist.client.queues.queue import Queue
+from kvtwist.client.queues.scheduling.listing import ScheduleInfo
+from kvtwist.client.queues.scheduling.times import Schedule
+from kvtwist.client.typed.codecs import T
+from kvtwist.client.typed.forms import R, Twisted
 
 __all__ = [
     "Job",

@@ -9,8 +9,8 @@ from typing import Any, Unpack, overload
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import InTransaction as Op
 from kvtwist.client.batch_types import A, B, C, D, Later, Options
+from kvtwist.client.operations import InTransaction as Op
 
 
 class TwistedTransaction:

@@ -33,7 +33,7 @@ from kvtwist.daemon.log import LogWriter
 from kvtwist.daemon.options import ProgramOptions
 from kvtwist.daemon.process import allow_more_files
 from kvtwist.errors import ConfigurationError, KvtwistError
-from kvtwist.twisted_services import IService, MultiService
+from kvtwist.runtime.twisted_services import IService, MultiService
 from kvtwist.wire.clock import make_monotonic
 
 YOUNG_OBJECTS_MAX = 10_000

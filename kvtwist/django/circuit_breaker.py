@@ -27,6 +27,7 @@ from kvtwist.blocking import direct_gets, recent_reads
 from kvtwist.blocking.calls import blocked
 from kvtwist.client import Client, Consistency, Record
 from kvtwist.client.client_state import UNKNOWN_PARTITION
+from kvtwist.client.connections.links import log_if_bug
 from kvtwist.errors import (
     DiskFull,
     KvtwistError,
@@ -35,8 +36,7 @@ from kvtwist.errors import (
     Overloaded,
     Unavailable,
 )
-from kvtwist.forks import after_fork
-from kvtwist.kv.sending.links import log_if_bug
+from kvtwist.runtime.forks import after_fork
 
 OUTAGE_ERRORS: Final = (Unavailable, OutcomeUnknown, Overloaded, DiskFull)
 PROBE_SECONDS: Final = 0.25

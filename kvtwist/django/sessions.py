@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
-from kvtwist.api.operations import TTL_SECONDS_MAX
 from kvtwist.blocking import Condition, Put
+from kvtwist.client.operations import TTL_SECONDS_MAX
 from kvtwist.django.clients import shared_client, site_prefix
 from kvtwist.django.session_fallbacks import SessionFallbacks
 from kvtwist.errors import ConditionsFailed

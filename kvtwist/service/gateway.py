@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from kvtwist.core.cluster.bootstrap import GatewayRules
 from kvtwist.errors import ConfigurationError
-from kvtwist.node.external.partitions import ExternalPartitions
-from kvtwist.node.external.records import ExternalRecords
-from kvtwist.node.external.snapshot_requests import SnapshotRequests
-from kvtwist.node.external.start import GatewayStart
+from kvtwist.gateway.engines.grouping import GroupedEngine
+from kvtwist.gateway.partitions import ExternalPartitions
+from kvtwist.gateway.records import ExternalRecords
+from kvtwist.gateway.snapshot_requests import SnapshotRequests
+from kvtwist.gateway.start import GatewayStart
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.monitoring.responders import Reports
 from kvtwist.node.observing.request import ObserveRequests
@@ -16,7 +17,6 @@ from kvtwist.node.requests.backup_server import COPYING
 from kvtwist.node.requests.bulk_requests import BulkRequests
 from kvtwist.service.parts import Assembly
 from kvtwist.service.shared import Environment, Shared
-from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.wire import commands
 
 

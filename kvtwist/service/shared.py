@@ -25,10 +25,10 @@ from kvtwist.node.port.security_notice import security_notice
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.clock import elapsed_clock
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import Handshake, features
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 from kvtwist.wire.tls import Tls
+from kvtwist.wire.write_batch import WriteBatch
 
 _log = Logger(namespace="kvtwist.node")
 

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import kvtwist
-from kvtwist.concurrency.real_clock import real_seconds
+from kvtwist.runtime.real_clock import real_seconds
 
 SECONDS_MAX = 20.0
 TWISTD = (sys.executable, "-P", "-c", "from twisted.scripts.twistd import run; run()")

@@ -38,7 +38,7 @@ from zope.interface import implementer
 
 from kvtwist.core.address import Address
 from kvtwist.core.text import printable
-from kvtwist.wire.listening import listen
+from kvtwist.wire.net.listening import listen
 
 CONNECTIONS_MAX: Final = 64
 """Few, because each is an open file, and a node also needs files for its store and its clients."""

@@ -1,8 +1,8 @@
 """The shapes of answers: how a result of the state machine becomes the answer to a command.
 
 Each data command names its shape (`kvtwist.wire.commands`). So the fields of an answer, and the
-possible errors, are defined once for all commands of this shape. `kvtwist.kv.results` reads the
-answers, also by shape.
+possible errors, are defined once for all commands of this shape. `kvtwist.client.sending.results`
+reads the answers, also by shape.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from twisted.logger import Logger
 from kvtwist.core.encoding import decode_text
 from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError, HelloRefused
-from kvtwist.tls_transport import explain
 from kvtwist.wire.certificate_files import CertificateFiles
+from kvtwist.wire.net.tls_transport import explain
 
 if TYPE_CHECKING:
     from kvtwist.wire.certificate_chain import Chain, UnreadableChain

@@ -13,15 +13,15 @@ from kvtwist import aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking.work import Threads
 from kvtwist.client import django_connections
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.scheduling.scheduler import Scheduler
+from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working.handlers import Running, Start
+from kvtwist.client.queues.working.sharing import ReportShared
+from kvtwist.client.queues.working.variables import ThreadVariables
+from kvtwist.client.queues.working.worker import Worker, local_worker
 from kvtwist.core.text import quoted
 from kvtwist.errors import ConfigurationError
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
-from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working.handlers import Running, Start
-from kvtwist.recipes.queues.working.sharing import ReportShared
-from kvtwist.recipes.queues.working.variables import ThreadVariables
-from kvtwist.recipes.queues.working.worker import Worker, local_worker
 from kvtwist.workers.group import Group
 from kvtwist.workers.plan import Consumer, QueueSchedule
 from kvtwist.workers.pool.parent import ProcessPool

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
-from kvtwist.kv.log import Log
-from kvtwist.recipes.queues.working.pools import SlotFailed
-from kvtwist.recipes.queues.working.worker import Stoppable, Worker
+from kvtwist.client.log import Log
+from kvtwist.client.queues.working.pools import SlotFailed
+from kvtwist.client.queues.working.worker import Stoppable, Worker
 from kvtwist.workers.reporter import Reporter
 
 

@@ -10,10 +10,10 @@ from functools import partial
 from math import inf
 from typing import TypeVar
 
+from kvtwist.client.queues.model.policy import checked_delay, checked_jitter
+from kvtwist.client.queues.working.worker import CONCURRENCY_MAX
 from kvtwist.core.text import excerpt
 from kvtwist.core.units import parse_duration
-from kvtwist.recipes.queues.model.policy import checked_delay, checked_jitter
-from kvtwist.recipes.queues.working.worker import CONCURRENCY_MAX
 from kvtwist.workers import logs
 from kvtwist.workers.plan import PoolOptions
 

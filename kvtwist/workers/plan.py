@@ -13,16 +13,16 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from twisted.internet.defer import Deferred
 
 from kvtwist import aio, blocking
-from kvtwist.api.operations import Put
 from kvtwist.blocking import calls
-from kvtwist.concurrency.waiting import shielded
-from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
-from kvtwist.recipes.queues.typed import TypedQueue
-from kvtwist.recipes.queues.working.scopes import scoped
-from kvtwist.recipes.queues.working.sharing import ReportShared
-from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.variables import TaskVariables, ThreadVariables
-from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
+from kvtwist.client.operations import Put
+from kvtwist.client.queues.scheduling.scheduler import Series, checked_series
+from kvtwist.client.queues.typed import TypedQueue
+from kvtwist.client.queues.working.scopes import scoped
+from kvtwist.client.queues.working.sharing import ReportShared
+from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.client.queues.working.variables import TaskVariables, ThreadVariables
+from kvtwist.client.queues.working.worker import GRACE_SECONDS, Options, checked_options
+from kvtwist.runtime.waiting import shielded
 
 HANG_SECONDS: Final = 30.0
 _ENTRY_ITEMS: Final = (4, 5)

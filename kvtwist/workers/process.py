@@ -14,10 +14,10 @@ from typing import Final
 from kvtwist import aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking import work as blocking_work
+from kvtwist.client.log import write_record
+from kvtwist.client.queues.working.sharing import copy_values
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.working.sharing import copy_values
 from kvtwist.workers import command_line
 from kvtwist.workers.assembly import assemble, sharing_error
 from kvtwist.workers.exit_limit import ExitLimit

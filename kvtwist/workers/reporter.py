@@ -11,13 +11,13 @@ from typing import Final
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
+from kvtwist.client.queues.claiming.attempt import wait_at_most
+from kvtwist.client.queues.managing.workers import WorkerInfo, encode_report
+from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working.activity import Activity
+from kvtwist.client.queues.working.worker import Worker
+from kvtwist.client.recipes.acquisition import unique_name
 from kvtwist.errors import KvtwistError, Refused
-from kvtwist.recipes.acquisition import unique_name
-from kvtwist.recipes.queues.claiming.attempt import wait_at_most
-from kvtwist.recipes.queues.managing.workers import WorkerInfo, encode_report
-from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working.activity import Activity
-from kvtwist.recipes.queues.working.worker import Worker
 
 TTL_SECONDS: Final = 60.0
 IDLE_SECONDS: Final = 20.0

@@ -7,8 +7,8 @@ import faulthandler
 from collections import Counter
 from typing import Final
 
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.working.handlers import Running, Start
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.working.handlers import Running, Start
 
 TICK_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 1e6

@@ -11,15 +11,15 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from kvtwist.client.sending.results import Record, result_of
 from kvtwist.core.address import parse_address
 from kvtwist.errors import NotSent
-from kvtwist.kv.results import Record, result_of
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake, features
+from kvtwist.wire.link.link import Link
 
 _SECONDS = 2.0
 

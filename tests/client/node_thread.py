@@ -6,8 +6,8 @@ import asyncio
 import threading
 from collections.abc import Coroutine
 
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.address import Address
-from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.service import Node, NodeConfig
 from tests.processes.nodes import free_ports
 

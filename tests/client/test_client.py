@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Record
+from kvtwist.client.connections.links import Links
 from kvtwist.core.address import Address
 from kvtwist.errors import (
     ConfigurationError,
@@ -19,7 +20,6 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.kv.sending.links import Links
 from kvtwist.node.limits import Limits
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.connection.timeouts import Timeouts

@@ -1,12 +1,12 @@
 """What no node could accept is refused before it is sent, and what is accepted stays usable."""
 
 from kvtwist.client import Put
+from kvtwist.client.queues.model.layout import ID_BYTES_MAX
+from kvtwist.client.queues.scheduling.cron import checked_cron
+from kvtwist.client.recipes.arguments import NAME_BYTES_MAX
 from kvtwist.errors import ManyFailed, TooLarge
-from kvtwist.recipes.arguments import NAME_BYTES_MAX
-from kvtwist.recipes.queues.model.layout import ID_BYTES_MAX
-from kvtwist.recipes.queues.scheduling.cron import checked_cron
 from kvtwist.wire.connection.limits import VALUE_BYTES_MAX_MAX
-from tests.recipes.case import RecipeCase, simulated, start
+from tests.client.recipes.case import RecipeCase, simulated, start
 
 LONG_KEY = "k" * (1 << 21)
 

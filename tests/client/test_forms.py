@@ -20,14 +20,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import aio, blocking
 from kvtwist.client import Client, Condition, Delete, Put
+from kvtwist.client.kv.watching.watch_polls import Polls
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.errors import (
     ConfigurationError,
     NotANumber,
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.kv.loops.reactor import LoopReactor
-from kvtwist.kv.watching.watch_polls import Polls
 from kvtwist.node.limits import Limits
 from kvtwist.testing.processes import prepare
 from tests.client.node_thread import NodeThread

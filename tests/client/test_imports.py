@@ -11,7 +11,7 @@ peers = sys.argv[1]
 def loaded(*prefixes):
     return sorted(name for name in sys.modules if name.startswith(prefixes))
 def assert_little(*more):
-    needless = loaded("kvtwist.core.raft.", "kvtwist.recipes.queues.source", "automat", *more)
+    needless = loaded("kvtwist.core.raft.", "kvtwist.client.queues.source", "automat", *more)
     assert not needless, needless
 """
 

@@ -5,7 +5,7 @@ import sys
 
 from kvtwist.client import Client, Condition, Put
 from kvtwist.errors import ConditionsFailed
-from tests.recipes.case import RecipeCase, simulated
+from tests.client.recipes.case import RecipeCase, simulated
 
 
 class LayerTests(RecipeCase):

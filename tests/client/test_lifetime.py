@@ -255,7 +255,7 @@ next(unfinished)
     def test_thread_ends(self):
         """Calls in flight, later calls and workers all end, without waiting for a timer."""
         program = """
-from kvtwist.kv.loops import thread
+from kvtwist.client.loops import thread
 from kvtwist.errors import OutcomeUnknown
 from twisted.internet.defer import Deferred
 thread._WAKE_SECONDS = 1000

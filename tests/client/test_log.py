@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import blocking
 from kvtwist.blocking import log as blocking_log
+from kvtwist.client.kv.watching.watch import Watch
+from kvtwist.client.log import Log, StandardLog
 from kvtwist.errors import LockLost, Overloaded
-from kvtwist.kv.log import Log, StandardLog
-from kvtwist.kv.watching.watch import Watch
 from kvtwist.testing import SimulatedCluster
 from tests.client.node_thread import NodeThread
 

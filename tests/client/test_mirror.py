@@ -5,9 +5,9 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client.log import StandardLog
 from kvtwist.client.mirror import REFRESH_PAUSE_SECONDS_MAX
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
-from kvtwist.kv.log import StandardLog
 from kvtwist.testing import SimulatedCluster
 from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster

@@ -15,6 +15,7 @@ from kvtwist.client import (
     Record,
     Touch,
 )
+from kvtwist.client.sending.request import Request
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.outcomes import FOUND_BYTES_MAX
 from kvtwist.errors import (
@@ -28,7 +29,6 @@ from kvtwist.errors import (
     TooLarge,
     VersionMismatch,
 )
-from kvtwist.kv.sending.request import Request
 from kvtwist.wire import commands
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase

@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
 from kvtwist import aio, blocking
 from kvtwist.client import Client
-from kvtwist.kv.loops.reactor import LoopReactor
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.otel import Telemetry
 from tests.client.test_otel import TelemetryCase
 

@@ -2,12 +2,12 @@
 
 from kvtwist.client import Delete, Increment, Put
 from kvtwist.client import mirror as mirror_module
+from kvtwist.client.kv.snapshots.copy import RangeCopy
 from kvtwist.errors import TooLarge
-from kvtwist.kv.snapshots.copy import RangeCopy
 from tests.client import test_mirror
-from tests.client.test_snapshots import KEYS, SnapshotCase
+from tests.client.kv.test_snapshots import KEYS, SnapshotCase
+from tests.client.recipes.case import start
 from tests.cluster import MemoryCluster
-from tests.recipes.case import start
 
 
 class FaultTests(test_mirror.FaultTests):

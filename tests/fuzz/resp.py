@@ -15,14 +15,14 @@ import time
 from contextlib import suppress
 
 from kvtwist.errors import TooLarge
-from kvtwist.redis.commands.arguments import Databases
-from kvtwist.redis.commands.table import bind
-from kvtwist.redis.patterns import Pattern
-from kvtwist.redis.resp import OVERSIZED, Error, Parser, encode, size_bytes
-from kvtwist.redis.view import View
+from kvtwist.proxies.redis.commands.arguments import Databases
+from kvtwist.proxies.redis.commands.table import bind
+from kvtwist.proxies.redis.patterns import Pattern
+from kvtwist.proxies.redis.resp import OVERSIZED, Error, Parser, encode, size_bytes
+from kvtwist.proxies.redis.view import View
 from tests.fuzz.wire import changed, cuts_in
 from tests.processes.redis.differential import Commands
-from tests.redis.replies import Incomplete, read_reply, request
+from tests.proxies.redis.replies import Incomplete, read_reply, request
 
 BYTES_MAX = 600
 SECONDS_DEFAULT = 120.0

@@ -4,7 +4,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.redis.resp import Parser
+from kvtwist.proxies.redis.resp import Parser
 from tests.fuzz.resp import run_random
 
 

@@ -19,11 +19,11 @@ PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
 EXTRA_TESTS = (
     "tests.celery",
     "tests.processes.test_engines.PostgresqlTests",
-    "tests.recipes.typed.test_codecs",
-    "tests.redis.test_scripts",
+    "tests.client.typed.test_codecs",
+    "tests.proxies.redis.test_scripts",
     "tests.cli.data.test_import_settings.EnvTests",
     "tests.cli.test_main",
-    "tests.http.test_parser",
+    "tests.proxies.http.test_parser",
 )
 
 

@@ -35,9 +35,9 @@ from kvtwist.wire.commands import (
     Status,
 )
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake, features
+from kvtwist.wire.link.link import Link
 from kvtwist.wire.values import read_topology
 
 VALUE_BYTES = 16 << 20

@@ -15,8 +15,8 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.django.circuit_breaker import CircuitBreaker
 from kvtwist.errors import Forbidden, ManyFailed, Unavailable
 from kvtwist.testing.processes import TWISTD, Processes
+from tests.blocking.test_direct_gets import FORKS, HASTE, PLACES, WARM, DirectHelpers, sockets
 from tests.certificates import Certificates
-from tests.client.test_direct_gets import FORKS, HASTE, PLACES, WARM, DirectHelpers, sockets
 from tests.client.test_lifetime import START
 from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.layouts import found_with_layout, wait_until_shared

@@ -13,9 +13,9 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.client import Client, Increment, Put
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.errors import OutcomeUnknown, TooLarge, Unavailable
-from kvtwist.kv.loops.reactor import LoopReactor
-from tests.engines.contract import Contract, Place, Test
+from tests.gateway.engines.contract import Contract, Place, Test
 from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.nodes import Processes
 from tests.processes.postgresql import PgBouncer, PostgresqlServer

@@ -19,6 +19,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.client import Client, Put
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import (
     ConfigurationError,
@@ -27,14 +28,13 @@ from kvtwist.errors import (
     OutcomeUnknown,
     TooLarge,
 )
-from kvtwist.kv.loops.reactor import LoopReactor
-from kvtwist.storage.external import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
-from kvtwist.storage.external.etcd import watch_page
-from kvtwist.storage.external.etcd.connection import Response
-from kvtwist.storage.external.etcd.engine import Etcd
-from kvtwist.storage.external.etcd.epochs import FRESH_SECONDS
-from kvtwist.storage.external.etcd.members import Members
-from kvtwist.storage.external.etcd.messages import text
+from kvtwist.gateway.engines import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
+from kvtwist.gateway.engines.etcd import watch_page
+from kvtwist.gateway.engines.etcd.connection import Response
+from kvtwist.gateway.engines.etcd.engine import Etcd
+from kvtwist.gateway.engines.etcd.epochs import FRESH_SECONDS
+from kvtwist.gateway.engines.etcd.members import Members
+from kvtwist.gateway.engines.etcd.messages import text
 from tests.processes.databases import EtcdMembers, Gateways, until
 from tests.processes.nodes import SECONDS_MAX, Processes, free_ports
 from tests.releases.stored import Stored

@@ -12,9 +12,9 @@ from kvtwist.client import Get
 from kvtwist.core.state.changes import PUT
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import EngineUnavailable
-from kvtwist.storage.external import DATA, SESSIONS, Forgotten, NewEntry, Transaction
-from kvtwist.storage.external.etcd import watch_page
-from kvtwist.storage.external.etcd.epochs import Epochs
+from kvtwist.gateway.engines import DATA, SESSIONS, Forgotten, NewEntry, Transaction
+from kvtwist.gateway.engines.etcd import watch_page
+from kvtwist.gateway.engines.etcd.epochs import Epochs
 from tests.processes.databases import Gateways
 from tests.processes.nodes import SECONDS_MAX, TWISTD, free_ports
 from tests.processes.test_etcd import FIG, KIWI, EtcdCase, put, with_reactor

@@ -3,9 +3,9 @@
 import json
 from collections import Counter
 
-from kvtwist.node.external import leases
-from kvtwist.node.external.sessions import RESTRICTED_FORGET_EVERY
-from kvtwist.storage.external import DATA
+from kvtwist.gateway import leases
+from kvtwist.gateway.engines import DATA
+from kvtwist.gateway.sessions import RESTRICTED_FORGET_EVERY
 from tests.processes.databases import EtcdMembers, Gateways, current_etcd
 from tests.processes.test_etcd import QUICK, SECRET, EtcdCase, put, with_reactor
 

@@ -1,4 +1,4 @@
-"""The calls of `tests.client.routing` leave a real node that is frozen.
+"""The calls of `tests.client.connections` leave a real node that is frozen.
 
 Their connections to it are never given up here. So no time is measured: a call that would wait for
 that never ends.
@@ -13,11 +13,11 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from kvtwist.client import Client
-from kvtwist.kv.sending import links
-from kvtwist.kv.watching import waits, watch_polls
-from kvtwist.wire.connection.link import Link, LinkTimes
+from kvtwist.client.connections import links
+from kvtwist.client.kv.watching import waits, watch_polls
+from kvtwist.wire.link.link import Link, LinkTimes
 from tests.chaos.cluster import Cluster
-from tests.client.routing.test_table import Trial
+from tests.client.connections.test_table import Trial
 
 ROWS = (
     *("get", "put large", "put_many", "transaction at home", "transaction that reads", "count"),

@@ -15,9 +15,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
 from kvtwist.errors import Compacted, ConfigurationError, KvtwistError, TooLarge, Unavailable
-from kvtwist.storage.external import open_engine
-from kvtwist.storage.external.postgresql.engine import WRITES_PER_ID
-from kvtwist.storage.external.postgresql.schema import HAS_SLOW_WRITE
+from kvtwist.gateway.engines import open_engine
+from kvtwist.gateway.engines.postgresql.engine import WRITES_PER_ID
+from kvtwist.gateway.engines.postgresql.schema import HAS_SLOW_WRITE
 from tests.processes.databases import Gateways, until
 from tests.processes.nodes import SECONDS_MAX, Processes
 from tests.processes.postgresql import PgBouncer, PostgresqlServer, url_of

@@ -7,7 +7,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.blocking import Client
 from kvtwist.errors import OutcomeUnknown
-from kvtwist.storage.external import DATA, NewEntry, Transaction
+from kvtwist.gateway.engines import DATA, NewEntry, Transaction
 from tests.processes.databases import until
 from tests.processes.postgresql import PgBouncer, PostgresqlServer, url_of
 from tests.processes.test_postgresql import PostgresqlCase

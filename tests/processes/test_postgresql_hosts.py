@@ -5,7 +5,7 @@ import signal
 from unittest import mock
 
 from kvtwist.errors import Unavailable
-from kvtwist.storage.external.postgresql.schema import HAS_SLOW_WRITE
+from kvtwist.gateway.engines.postgresql.schema import HAS_SLOW_WRITE
 from tests.processes.databases import until
 from tests.processes.postgresql import PgBouncer, own_directory, url_of
 from tests.processes.test_postgresql import PostgresqlCase

@@ -11,7 +11,7 @@ from twisted.trial.unittest import TestCase
 
 from kvtwist.core.state.changes import EXPIRED
 from kvtwist.errors import KvtwistError
-from kvtwist.storage.external import (
+from kvtwist.gateway.engines import (
     ABSENT,
     DATA,
     DATA_END,
@@ -21,9 +21,9 @@ from kvtwist.storage.external import (
     NewEntry,
     Transaction,
 )
-from kvtwist.storage.external.postgresql import pool, sweep
-from kvtwist.storage.external.postgresql.engine import COUNTED_MAX, Postgresql
-from kvtwist.storage.external.postgresql.schema import NOW
+from kvtwist.gateway.engines.postgresql import pool, sweep
+from kvtwist.gateway.engines.postgresql.engine import COUNTED_MAX, Postgresql
+from kvtwist.gateway.engines.postgresql.schema import NOW
 from tests.processes.databases import until
 from tests.processes.nodes import Processes
 from tests.processes.postgresql import PgBouncer, PostgresqlServer, url_of

@@ -7,9 +7,9 @@ import asyncio
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from kvtwist.kv.loops.reactor import LoopReactor
-from kvtwist.storage.external import open_engine
-from tests.engines.test_ranges import Gateway, RangeContract
+from kvtwist.client.loops.reactor import LoopReactor
+from kvtwist.gateway.engines import open_engine
+from tests.gateway.test_ranges import Gateway, RangeContract
 from tests.processes.databases import EtcdMembers
 from tests.processes.nodes import SECONDS_MAX, Processes
 from tests.processes.postgresql import PostgresqlServer

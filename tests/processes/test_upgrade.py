@@ -20,8 +20,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__, client
 from kvtwist.blocking import Client
+from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
-from kvtwist.kv.loops.reactor import LoopReactor
 from tests.chaos.load import History, Keys, Worker
 from tests.interop.servers import eventually
 from tests.linearizability.judge import assert_linearizable

@@ -24,13 +24,13 @@ from kvtwist.core import events
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
 from kvtwist.core.controller.members import SETTINGS
-from kvtwist.http import tap as http_tap
-from kvtwist.http.config import ServerConfig
-from kvtwist.http.server import Server
 from kvtwist.node.limits import Limits
-from kvtwist.redis import tap as redis_tap
-from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.server import Proxy
+from kvtwist.proxies.http import tap as http_tap
+from kvtwist.proxies.http.config import ServerConfig
+from kvtwist.proxies.http.server import Server
+from kvtwist.proxies.redis import tap as redis_tap
+from kvtwist.proxies.redis.config import ProxyConfig
+from kvtwist.proxies.redis.server import Proxy
 from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster

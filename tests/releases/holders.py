@@ -1,7 +1,7 @@
 """Uses the recipes and HTTP sessions that dead programs of a release have left, from 0.3.0 on."""
 
 from kvtwist.errors import LockTaken, Refused
-from tests.http.consul.case import Proxy
+from tests.proxies.http.consul.case import Proxy
 
 
 class Holders:

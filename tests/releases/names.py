@@ -19,9 +19,9 @@ from typing import get_origin
 from twisted.internet.testing import MemoryReactorClock
 
 from kvtwist.client import Client
-from kvtwist.http.consul.api import Api
-from kvtwist.http.consul.settings import Settings
-from kvtwist.redis.session import Session
+from kvtwist.proxies.http.consul.api import Api
+from kvtwist.proxies.http.consul.settings import Settings
+from kvtwist.proxies.redis.session import Session
 from kvtwist.wire.commands import COMMANDS
 from tests.references import BLOCK
 

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 import kvtwist
 from kvtwist import aio, blocking, errors
 from kvtwist.client import Mirror
-from kvtwist.http.consul import api
-from kvtwist.redis.session import Session
+from kvtwist.proxies.http.consul import api
+from kvtwist.proxies.redis.session import Session
 from kvtwist.wire import commands
 from tests.releases import LAST, RELEASES, REPOSITORY, breaks, checkout, names
 

@@ -19,11 +19,11 @@ from kvtwist.client import Client, Delete, Put
 from kvtwist.core.address import parse_address
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
-from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.server import Proxy
+from kvtwist.gateway.engines import NO_LEASE, Entry
+from kvtwist.proxies.redis.config import ProxyConfig
+from kvtwist.proxies.redis.server import Proxy
 from kvtwist.service import Node, NodeConfig
 from kvtwist.storage.directory import DataDirectory, read_map
-from kvtwist.storage.external import NO_LEASE, Entry
 from kvtwist.storage.offline.check import check
 from kvtwist.storage.offline.restore import restore
 from kvtwist.storage.opening import Storage
@@ -32,8 +32,8 @@ from kvtwist.storage.store import Store
 from kvtwist.testing.disk import SimulatedWorker
 from kvtwist.wire.commands import Increment, Status
 from kvtwist.wire.request_id import pack_request_id, unpack_request_id
-from tests.engines.dictionary import DictionaryEngine
-from tests.redis.simulated import Caller, InlineLua
+from tests.gateway.engines.dictionary import DictionaryEngine
+from tests.proxies.redis.simulated import Caller, InlineLua
 from tests.releases import LAST
 from tests.releases.holders import Holders
 from tests.releases.orders import Orders

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any, Final
 
-from tests.redis.replies import NULL_ARRAY
-from tests.redis.simulated import CLOSED, Caller
+from tests.proxies.redis.replies import NULL_ARRAY
+from tests.proxies.redis.simulated import CLOSED, Caller
 from tests.serializability.banks import Bank, Banks, transfer
 from tests.serializability.history import PRESENT
 from tests.serializability.teller import start_ttls

@@ -10,8 +10,12 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
-from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
+from kvtwist.client.kv.transactions import Transaction
+from kvtwist.client.kv.updating.pending_records import PendingRecord
+from kvtwist.client.operations import Operation, checked_batch
+from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.renewal import Renewal
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
@@ -22,10 +26,6 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
-from kvtwist.kv.transactions import Transaction
-from kvtwist.kv.updating.pending_records import PendingRecord
-from kvtwist.recipes.held import HeldLock
-from kvtwist.recipes.renewal import Renewal
 from tests.serializability.banks import STAMP_MAX, Bank, Banks, transfer
 from tests.serializability.history import PRESENT, Not
 

@@ -6,11 +6,11 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Delete, Get, Put
+from kvtwist.client.fanout.rounds import Round
+from kvtwist.client.kv import atomic_reads
+from kvtwist.client.sending.seen_revisions import SeenRevisions
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
-from kvtwist.kv import atomic_reads
-from kvtwist.kv.sending.rounds import Round
-from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
@@ -19,7 +19,7 @@ from kvtwist.node.replication.serving import reads
 from kvtwist.node.replication.serving.reads import Reads
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire.observations import Observation
-from tests.client.atomic_reads import AtomicReadCase
+from tests.client.kv.atomic_reads import AtomicReadCase
 from tests.cluster import ip_of
 from tests.serializability.history import History
 from tests.serializability.search import violation

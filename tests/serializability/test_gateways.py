@@ -7,13 +7,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.errors import EngineUnavailable, OutcomeUnknown
-from kvtwist.node.external import writes
-from kvtwist.node.external.ranges import RangeReads
-from kvtwist.storage.external import DATA, LeaseEnded
-from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.gateway import writes
+from kvtwist.gateway.engines import DATA, LeaseEnded
+from kvtwist.gateway.engines.grouping import GroupedEngine
+from kvtwist.gateway.ranges import RangeReads
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import CLIENT_IP, ip_of
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 from tests.serializability.banks import Banks
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together

@@ -6,7 +6,7 @@ from urllib.parse import quote
 from kvtwist.client import Client, Record
 from kvtwist.errors import Unavailable
 from kvtwist.testing import SimulatedCluster
-from tests.http.consul.case import Proxy
+from tests.proxies.http.consul.case import Proxy
 from tests.serializability import test_proxies
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together

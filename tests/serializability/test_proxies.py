@@ -8,13 +8,13 @@ from twisted.internet.error import ConnectError
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client
+from kvtwist.client.kv.transactions import Transaction
 from kvtwist.core.address import Address
 from kvtwist.errors import OutcomeUnknown, Unavailable
-from kvtwist.kv.transactions import Transaction
-from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.server import Proxy
+from kvtwist.proxies.redis.config import ProxyConfig
+from kvtwist.proxies.redis.server import Proxy
 from kvtwist.testing import SimulatedCluster
-from tests.redis.simulated import UNIX_SECONDS, Caller, InlineLua
+from tests.proxies.redis.simulated import UNIX_SECONDS, Caller, InlineLua
 from tests.serializability.banks import Banks
 from tests.serializability.redis_teller import ACTIONS, RedisTeller
 from tests.serializability.runs import HistoryCase

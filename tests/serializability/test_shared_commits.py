@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from kvtwist.kv.updating import batches, updates
+from kvtwist.client.kv.updating import batches, updates
 from kvtwist.testing.garbage import uncollected
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together

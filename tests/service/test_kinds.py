@@ -10,7 +10,7 @@ from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
 from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 
 ANSWERS = """
                     durable             memory              gateway

@@ -25,9 +25,9 @@ from typing import NamedTuple
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from kvtwist.client import Client, Put
+from kvtwist.client.queues import enqueue
+from kvtwist.client.recipes import locks
 from kvtwist.errors import ManyFailed, NotDone, OutcomeUnknown
-from kvtwist.recipes import locks
-from kvtwist.recipes.queues import enqueue
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import ip_of
 from tests.durable import DurableCluster, replicas_of

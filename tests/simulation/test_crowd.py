@@ -7,7 +7,7 @@ from statistics import mean
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.wire.connection import admission_control
+from kvtwist.wire.overload import admission_control
 from tests.releases import REPOSITORY
 from tests.simulation.crowd import BATCH, LAYOUTS, Crowd, Plan, Result, draw
 

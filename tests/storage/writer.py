@@ -55,7 +55,7 @@ from kvtwist.storage.store import Store
 from kvtwist.storage.worker import Thread
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.write_batch import WriteBatch
 
 PARTITIONS = 4
 IN_FLIGHT = 16

@@ -16,12 +16,12 @@ _ALL = (
     "kvtwist/**/tap.py",
     "kvtwist/daemon/**/*.py",
     "kvtwist/node/options.py",
-    "kvtwist/proxy/options.py",
-    "kvtwist/startup.py",
+    "kvtwist/proxies/common/options.py",
+    "kvtwist/runtime/startup.py",
     "twisted/plugins/*.py",
     # probes
     "kvtwist/node/replication/readiness.py",
-    "kvtwist/proxy/service.py",
+    "kvtwist/proxies/common/service.py",
     "kvtwist/web/node.py",
     "kvtwist/web/server.py",
 )

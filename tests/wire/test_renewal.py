@@ -19,12 +19,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli.cert.authority import now, write_file
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
-from kvtwist.http.config import ServerConfig
-from kvtwist.http.server import Server
-from kvtwist.proxy import security
-from kvtwist.proxy.security import ServerTls
-from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.server import Proxy
+from kvtwist.proxies.common import security
+from kvtwist.proxies.common.security import ServerTls
+from kvtwist.proxies.http.config import ServerConfig
+from kvtwist.proxies.http.server import Server
+from kvtwist.proxies.redis.config import ProxyConfig
+from kvtwist.proxies.redis.server import Proxy
 from kvtwist.wire.tls import NODE_HOST, Tls
 from tests.certificates import Certificates
 
@@ -218,7 +218,8 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
     def test_without_tls_it_needs_no_cryptography(self):
         code = (
             "import sys; sys.modules['cryptography'] = None; "
-            "import kvtwist.http.server, kvtwist.redis.server, kvtwist.proxy.options"
+            "import kvtwist.proxies.http.server, kvtwist.proxies.redis.server, "
+            "kvtwist.proxies.common.options"
         )
         subprocess.run((sys.executable, "-c", code), check=True)
 

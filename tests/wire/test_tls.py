@@ -20,7 +20,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli.cert.authority import now, read_certificate
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import ConfigurationError, HelloRefused
-from kvtwist.proxy.security import ServerTls
+from kvtwist.proxies.common.security import ServerTls
 from kvtwist.wire import certificate_files
 from kvtwist.wire.amp.boxes import write_box
 from kvtwist.wire.connection.direct_write import write_directly

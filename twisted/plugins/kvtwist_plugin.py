@@ -14,14 +14,14 @@ kvnode = ServiceMaker(
 
 kvredis = ServiceMaker(
     "kvtwist Redis proxy",
-    "kvtwist.redis.tap",
+    "kvtwist.proxies.redis.tap",
     "A proxy through which Redis clients use a kvtwist cluster.",
     "kvredis",
 )
 
 kvhttp = ServiceMaker(
     "kvtwist HTTP proxy",
-    "kvtwist.http.tap",
+    "kvtwist.proxies.http.tap",
     "A proxy through which HTTP and Consul clients use a kvtwist cluster.",
     "kvhttp",
 )

@@ -26,11 +26,11 @@ from kvtwist.cli.run import MakeClient, exit_code_of, run
 from kvtwist.cli.show import Printer, counted, json_of, table
 from kvtwist.cli.signals import Interruption
 from kvtwist.client import Client
-from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.raft_terms import majority
 from kvtwist.core.text import excerpt
 from kvtwist.errors import KvtwistError, ManyFailed
+from kvtwist.runtime.gather import all_of
 
 DRAIN_SECONDS = 1.0
 """How long an interrupted run waits for operations in flight."""

@@ -14,10 +14,10 @@ from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNKNOWN
 from kvtwist.cli.policies import Known, ask_member, ask_members, latest_policy
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
-from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.rights import Kind
 from kvtwist.errors import ConfigurationError, KvtwistError, Refused
+from kvtwist.runtime.gather import all_of
 from kvtwist.wire.survey import ASK_SECONDS, brief
 from kvtwist.wire.tls import was_revoked
 

@@ -9,13 +9,13 @@ from twisted.protocols import amp
 
 from kvtwist.cli.probe import probe
 from kvtwist.client import Client
+from kvtwist.client.connections.cluster_choice import ambiguous
+from kvtwist.client.connections.route import Mute
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import disagreement, majority
 from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import NoAnswer, Unavailable
-from kvtwist.kv.sending.cluster_choice import ambiguous
-from kvtwist.kv.sending.route import Mute
 from kvtwist.wire.connection.connection import Arguments
 from kvtwist.wire.survey import Survey
 

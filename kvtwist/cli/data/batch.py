@@ -25,9 +25,9 @@ from kvtwist.cli.words import commands_in, comment_hint
 from kvtwist.errors import ConfigurationError, TooLarge
 
 if TYPE_CHECKING:
-    from kvtwist.api.operations import KeyOperation
-    from kvtwist.api.records import BatchResult
     from kvtwist.client import Client, Condition
+    from kvtwist.client.operations import KeyOperation
+    from kvtwist.client.records import BatchResult
 
 _FORMS: dict[str, tuple[str, int, tuple[str, ...]]] = {
     "put": ("KEY VALUE [--ttl TIME | --keep-ttl]", 2, ("--ttl", "--keep-ttl")),
@@ -158,7 +158,7 @@ def parse(
 def _check_limits(
     operations: list[KeyOperation], conditions: list[Condition], kind: str, box_bytes_max: int
 ) -> None:
-    from kvtwist.api.operations import checked_batch
+    from kvtwist.client.operations import checked_batch
     from kvtwist.core.state.steps import size_bytes
 
     parts, when = checked_batch(operations, conditions, kind)

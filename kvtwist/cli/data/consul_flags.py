@@ -1,8 +1,8 @@
 """Consul's flags in imports and exports.
 
 The HTTP proxy stores a key's flags and lock in a second record, the *sidecar*
-(`kvtwist.http.consul.layout`). A plain write of the key voids it. Consul's clients refuse a lock
-whose key has lost its flags, so a key and its sidecar are written in one batch.
+(`kvtwist.proxies.http.consul.layout`). A plain write of the key voids it. Consul's clients refuse a
+lock whose key has lost its flags, so a key and its sidecar are written in one batch.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvtwist.core.ring import tag
-from kvtwist.http.consul.layout import PREFIX_BYTES_MAX, Layout, unpack
-from kvtwist.http.consul.settings import Settings
-from kvtwist.http.consul.verbs import PLAIN, Extras
+from kvtwist.proxies.http.consul.layout import PREFIX_BYTES_MAX, Layout, unpack
+from kvtwist.proxies.http.consul.settings import Settings
+from kvtwist.proxies.http.consul.verbs import PLAIN, Extras
 
 META_PREFIX: Final = Settings().meta_prefix
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from kvtwist.api.operations import HELPER_KEY
+from kvtwist.client.operations import HELPER_KEY
 
 _KINDS: Final = {b"queue": "queues", b"semaphore": "semaphores", None: "lock waiters"}
 

@@ -65,7 +65,7 @@ async def lock(
 
     from kvtwist.cli.data.job import Job, end_like
     from kvtwist.cli.run import report
-    from kvtwist.recipes.renewal import RETRY_PART, SAFE_PART
+    from kvtwist.client.recipes.renewal import RETRY_PART, SAFE_PART
     from kvtwist.wire.clock import Ticker
 
     if conflict_exit_code is not None and wait is None:

@@ -46,7 +46,7 @@ def _not_empty(_: click.Context, __: click.Parameter, given: str | None) -> byte
 def _meta_prefix(_: click.Context, __: click.Parameter, given: str | None) -> bytes | None:
     if given is None:
         return None
-    from kvtwist.http.consul.layout import Layout
+    from kvtwist.proxies.http.consul.layout import Layout
 
     try:
         return Layout(b"", os.fsencode(given)).hidden

@@ -18,7 +18,7 @@ from kvtwist.errors import Unavailable
 
 if TYPE_CHECKING:
     from kvtwist.client import Change, Client
-    from kvtwist.kv.watching.watch import Watch
+    from kvtwist.client.kv.watching.watch import Watch
 
 LOOK_SECONDS: Final = 0.25
 """So often it looks whether the reader of its output has left."""
@@ -102,7 +102,7 @@ class _Follower:
         self._key = key
 
     async def print_changes(self) -> None:
-        from kvtwist.recipes.outages import (
+        from kvtwist.client.recipes.outages import (
             OUTAGES,
             RETRY_SECONDS_MAX,
             pause_up_to,

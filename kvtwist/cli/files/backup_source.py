@@ -6,10 +6,10 @@ from functools import partial
 
 from kvtwist.cli.probe import probe
 from kvtwist.client import Client
+from kvtwist.client.connections.cluster_choice import ambiguous
 from kvtwist.core.cluster.cluster_ids import disagreement
 from kvtwist.core.status.conflicts import duplicate_members
 from kvtwist.errors import Unavailable
-from kvtwist.kv.sending.cluster_choice import ambiguous
 from kvtwist.wire.survey import Survey
 
 

@@ -10,7 +10,7 @@ import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
 from kvtwist.cli.quantities import DURATION
-from kvtwist.startup import end_imports
+from kvtwist.runtime.startup import end_imports
 
 _digest = click.option(
     "--digest",

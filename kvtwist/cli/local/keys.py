@@ -9,15 +9,15 @@ import json
 from contextlib import suppress
 from typing import Any, Final
 
-from kvtwist.api.records import Record
 from kvtwist.cli.local.proxies import HTTP
 from kvtwist.client import Client
+from kvtwist.client.queues.model.layout import MARK, prefix_of
+from kvtwist.client.records import Record
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.state.cleanup import HOLDER
 from kvtwist.core.state.scan import after_prefix
-from kvtwist.http.consul.layout import Layout, entry_of
-from kvtwist.http.consul.settings import Settings
-from kvtwist.recipes.queues.model.layout import MARK, prefix_of
+from kvtwist.proxies.http.consul.layout import Layout, entry_of
+from kvtwist.proxies.http.consul.settings import Settings
 from kvtwist.web.posts import shown
 
 KEYS_MAX: Final = 20

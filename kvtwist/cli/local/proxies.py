@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvtwist.redis.config import check_lua
+from kvtwist.proxies.redis.config import check_lua
 
 
 class Proxy(NamedTuple):

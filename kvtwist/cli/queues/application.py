@@ -15,14 +15,14 @@ import click
 from click.core import ParameterSource
 
 from kvtwist import aio, blocking
-from kvtwist.api.operations import check_arguments
 from kvtwist.cli.group import Invocation
 from kvtwist.cli.queues.names import find, own_name
 from kvtwist.client import Client
 from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, NO_CERT, PEERS_VARIABLE
+from kvtwist.client.log import write_record
+from kvtwist.client.operations import check_arguments
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
-from kvtwist.kv.log import write_record
 from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
 
 LOOKUP_SECONDS: Final = 1.0

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from kvtwist.recipes.queues.queue import Queue
+    from kvtwist.client.queues.queue import Queue
 
 
 def read_call(value: bytes) -> tuple[str, str] | None:
@@ -29,8 +29,8 @@ async def job_of_task(queue: Queue, name: bytes, given: str) -> str | None:
 
     A retry has the id of its task, so that cannot be the job's. This reads the whole queue.
     """
-    from kvtwist.recipes.queues.inspection import version_of_value
-    from kvtwist.recipes.queues.model.layout import shown, stored
+    from kvtwist.client.queues.inspection import version_of_value
+    from kvtwist.client.queues.model.layout import shown, stored
 
     source = queue._source
     if b"celery:" not in name or await version_of_value(source, stored(given)):

@@ -34,7 +34,7 @@ from kvtwist.errors import ConfigurationError, KvtwistError
 if TYPE_CHECKING:
     from kvtwist.cli.queues.names import Named
     from kvtwist.client import Client
-    from kvtwist.recipes.queues.inspection import JobState
+    from kvtwist.client.queues.inspection import JobState
 
 LIMIT: Final = 100
 LIMIT_MAX: Final = 100_000
@@ -42,7 +42,7 @@ LIMIT_MAX: Final = 100_000
 
 def _checked_id(_: click.Context, __: click.Parameter, given: str | None) -> str | None:
     if given is not None:
-        from kvtwist.recipes.queues.model.layout import stored
+        from kvtwist.client.queues.model.layout import stored
 
         try:
             stored(given)
@@ -110,7 +110,7 @@ async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all:
     read.
     """
     from kvtwist.cli.queues.listing import read_index
-    from kvtwist.recipes.queues.managing.stats import stats_of
+    from kvtwist.client.queues.managing.stats import stats_of
 
     index = await read_index(client._kv, prefix, scan_all)
     listing = await index.read_each(partial(stats_of, client._kv))
@@ -158,7 +158,7 @@ async def show(
     --state=running, the table also has the start, the worker and the progress of each attempt.
     On a terminal, it shows a task of Django or Celery as its name and arguments.
     """
-    from kvtwist.recipes.queues.inspection import listed
+    from kvtwist.client.queues.inspection import listed
 
     if job_id is not None and (state or limit):
         raise ConfigurationError("--state and --limit choose among jobs: leave out them or ID")
@@ -211,7 +211,7 @@ async def put(
     warning; give it the --prefix that its workers will have. With --id, it is safe to repeat the
     command until the job is done.
     """
-    from kvtwist.recipes.queues.putting import put_job
+    from kvtwist.client.queues.putting import put_job
 
     named = await _find(client, printer, name, prefix)
     job = named.queue.enqueue(value, id=job_id, delay_seconds=delay or 0)
@@ -319,7 +319,7 @@ async def cancel(
     elsewhere it needs --yes. It is not atomic, and jobs that are put meanwhile may stay. With
     --state=dead, a job that is retried meanwhile stays.
     """
-    from kvtwist.recipes.queues.queue import cancel_all
+    from kvtwist.client.queues.queue import cancel_all
 
     if state and not is_all:
         raise ConfigurationError("--state chooses among jobs: leave it out, or replace ID by --all")
@@ -370,7 +370,7 @@ async def workers(client: Client, printer: Printer, prefix: bytes) -> int:
     The figures lag by up to 3 seconds. A killed worker stays for a minute after REPORTED.
     """
     from kvtwist.cli.queues.listing import read_index
-    from kvtwist.recipes.queues.managing.workers import list_workers
+    from kvtwist.client.queues.managing.workers import list_workers
 
     index = await read_index(client._kv, prefix)
     listing = await index.read_each(partial(list_workers, client._kv))
@@ -392,7 +392,7 @@ async def schedules(client: Client, printer: Printer, prefix: bytes) -> int:
     schedule with overlap=False has left out a time.
     """
     from kvtwist.cli.queues.listing import read_index
-    from kvtwist.recipes.queues.scheduling.listing import list_schedules
+    from kvtwist.client.queues.scheduling.listing import list_schedules
 
     index = await read_index(client._kv, prefix)
     listing = await index.read_each(partial(list_schedules, client._kv))
@@ -496,8 +496,8 @@ async def _existing(
 
 
 async def _no_job(printer: Printer, named: Named, name: bytes, job_id: str) -> int:
-    from kvtwist.recipes.queues.managing.results import read_result
-    from kvtwist.recipes.queues.model.layout import stored
+    from kvtwist.client.queues.managing.results import read_result
+    from kvtwist.client.queues.model.layout import stored
 
     why = "it may be done"
     with suppress(KvtwistError):  # the answer stands without its explanation

@@ -11,7 +11,7 @@ from kvtwist.cli.queues.celery_tasks import job_of_task
 from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvtwist.recipes.queues.queue import Queue
+    from kvtwist.client.queues.queue import Queue
 
 
 class Task(NamedTuple):
@@ -48,8 +48,8 @@ async def resolve_id(queue: Queue, name: bytes, given: str) -> str:
 
     Any id may have a colon. So a job with exactly this id wins, and the other must be a task.
     """
-    from kvtwist.recipes.queues.inspection import version_of_value
-    from kvtwist.recipes.queues.model.layout import ID_BYTES_MAX, stored
+    from kvtwist.client.queues.inspection import version_of_value
+    from kvtwist.client.queues.model.layout import ID_BYTES_MAX, stored
 
     if (job_id := task_job_id(name, given)) is None:
         return await job_of_task(queue, name, given) or given

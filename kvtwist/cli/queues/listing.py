@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from kvtwist.concurrency.gather import all_of
-from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.kv.partial_scans import PartialScans
+from kvtwist.client.queues.inspection import QUEUES_AT_ONCE, prefixes
+from kvtwist.client.queues.model.layout import Layout
 from kvtwist.core.text import excerpt
 from kvtwist.core.words import joined, partitions
 from kvtwist.errors import Unavailable
-from kvtwist.kv.kv import KV
-from kvtwist.kv.partial_scans import PartialScans
-from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, prefixes
-from kvtwist.recipes.queues.model.layout import Layout
+from kvtwist.runtime.gather import all_of
+from kvtwist.runtime.semaphore import Semaphore
 
 _Row = TypeVar("_Row")
 

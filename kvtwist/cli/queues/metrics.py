@@ -14,17 +14,17 @@ from twisted.web import http
 from kvtwist.cli.queues.renewal import IndexRenewal
 from kvtwist.cli.show import Printer, field_of
 from kvtwist.client import Client
-from kvtwist.concurrency.waiting import SingleFlight
+from kvtwist.client.queues.inspection import STATES
+from kvtwist.client.queues.managing.stats import CappedStats
+from kvtwist.client.queues.managing.workers import WorkerInfo, all_workers
+from kvtwist.client.queues.model.layout import Layout
+from kvtwist.client.queues.scheduling.listing import ScheduleInfo, all_schedules
+from kvtwist.client.recipes.outages import stops_waiting
 from kvtwist.core.address import Address
 from kvtwist.core.status.metrics import COUNTER, GAUGE, Labels, Metric, gauge
 from kvtwist.core.text import printable
 from kvtwist.errors import KvtwistError
-from kvtwist.recipes.outages import stops_waiting
-from kvtwist.recipes.queues.inspection import STATES
-from kvtwist.recipes.queues.managing.stats import CappedStats
-from kvtwist.recipes.queues.managing.workers import WorkerInfo, all_workers
-from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo, all_schedules
+from kvtwist.runtime.waiting import SingleFlight
 from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply
 

@@ -13,17 +13,17 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from kvtwist.client import Client
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.kv.partial_scans import PartialScans
+from kvtwist.client.queues.model.layout import MARK, Layout, prefix_of
+from kvtwist.client.queues.queue import Queue
+from kvtwist.client.recipes.arguments import helper_prefix
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.core.text import excerpt
 from kvtwist.core.words import partitions
 from kvtwist.errors import ConfigurationError, Unavailable
-from kvtwist.kv.kv import KV
-from kvtwist.kv.partial_scans import PartialScans
-from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.model.layout import MARK, Layout, prefix_of
-from kvtwist.recipes.queues.queue import Queue
 
 
 class Named(NamedTuple):

@@ -15,8 +15,8 @@ from kvtwist.cli.show import Printer, field_of, json_of, table
 
 if TYPE_CHECKING:
     from kvtwist.client import JobInfo, QueueStats, ScheduleInfo
-    from kvtwist.recipes.queues.managing.workers import WorkerInfo
-    from kvtwist.recipes.queues.model.layout import Layout
+    from kvtwist.client.queues.managing.workers import WorkerInfo
+    from kvtwist.client.queues.model.layout import Layout
 
 NAME_LETTERS_MAX: Final = 100
 """The longest name or id in a table. Users type these again, so only absurd ones are cut."""

@@ -7,14 +7,14 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from kvtwist.concurrency.gather import all_of
-from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.queues.inspection import QUEUES_AT_ONCE, QueueStats
+from kvtwist.client.queues.model.layout import INDEX_TTL_SECONDS, MARK
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.text import excerpt
 from kvtwist.errors import KvtwistError
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats
-from kvtwist.recipes.queues.model.layout import INDEX_TTL_SECONDS, MARK
+from kvtwist.runtime.gather import all_of
+from kvtwist.runtime.semaphore import Semaphore
 
 DAY_SECONDS: Final = 86_400.0
 RENEW_BELOW_SECONDS: Final = INDEX_TTL_SECONDS - DAY_SECONDS

@@ -14,7 +14,7 @@ from kvtwist.cli.group import Invocation
 from kvtwist.cli.quantities import DELAY, DURATION
 from kvtwist.cli.queues.commands import queue_group
 from kvtwist.errors import KvtwistError
-from kvtwist.startup import end_imports
+from kvtwist.runtime.startup import end_imports
 
 EXIT_FAILED: Final = 1
 
@@ -211,7 +211,7 @@ def work(
 def _exit_code(cause: BaseException | None) -> int:
     """Also prints the traceback of an error in the application's code."""
     from kvtwist.cli.run import exit_code_of
-    from kvtwist.recipes.queues.working.pools import HandlersHang
+    from kvtwist.client.queues.working.pools import HandlersHang
 
     if isinstance(cause, KvtwistError):
         return exit_code_of(cause)

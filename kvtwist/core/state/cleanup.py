@@ -17,7 +17,7 @@ from kvtwist.core.state.records import ABSENT
 from kvtwist.core.state.steps import Begin, Commit, Prepare, size_bytes
 
 HOLDER: Final = re.compile(rb"(\S{1,255}) (\d{1,10}) [0-9a-f]{16}")
-"""`kvtwist.recipes.acquisition.unique_name`. Nothing else tells a lock from another key."""
+"""`kvtwist.client.recipes.acquisition.unique_name`. Nothing else tells a lock from another key."""
 QUEUE_MARK: Final = b":kvtwist-queue{"
 """Each key of a queue contains this."""
 JOB_STEP_BYTES_MAX: Final = 32 << 10
@@ -41,7 +41,7 @@ def is_cleanup(command: Logged) -> bool:
 
 
 def is_job_step(conditions: Sequence[VersionCondition], operations: Sequence[Operation]) -> bool:
-    """Whether a write claims, moves or ends a job that exists (`recipes.queues.model.layout`).
+    """Whether a write claims, moves or ends a job that exists (`client.queues.model.layout`).
 
     A write that is only fenced by a job uses none of the job's keys, and does not count.
     """

@@ -78,7 +78,7 @@ else:
 class PicklableTask(Task):  # type: ignore[misc]
     """A task that can be unpickled even in a program that imports Twisted's services itself.
 
-    Django pickles a task by a class method, which those break (`kvtwist.twisted_services`).
+    Django pickles a task by a class method, which those break (`kvtwist.runtime.twisted_services`).
     """
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -9,14 +9,14 @@ from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
-from kvtwist.api.operations import Duration, check_arguments, checked_seconds
+from kvtwist.client.operations import Duration, check_arguments, checked_seconds
+from kvtwist.client.queues.jobs import RESULT_TTL_SECONDS
+from kvtwist.client.queues.model.policy import checked_delay
+from kvtwist.client.queues.queue import checked_queue
+from kvtwist.client.queues.scheduling.times import checked_name, checked_schedule
 from kvtwist.django.clients import site_prefix
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
-from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
-from kvtwist.recipes.queues.model.policy import checked_delay
-from kvtwist.recipes.queues.queue import checked_queue
-from kvtwist.recipes.queues.scheduling.times import checked_name, checked_schedule
 
 
 class Options(NamedTuple):

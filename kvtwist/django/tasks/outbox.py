@@ -22,16 +22,16 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections, router, transaction
 
-from kvtwist.api.operations import Condition, Enqueue, Put
 from kvtwist.blocking import Client
-from kvtwist.concurrency.real_clock import real_seconds
+from kvtwist.client.log import write_record
+from kvtwist.client.operations import Condition, Enqueue, Put
+from kvtwist.client.queues.enqueue import generated_id
+from kvtwist.client.queues.model.failures import error_text
+from kvtwist.client.queues.model.layout import Layout, stored
+from kvtwist.client.recipes.arguments import helper_prefix
 from kvtwist.django.tasks.transactions import after_commits, is_open, open_databases, runs_callbacks
 from kvtwist.errors import ConditionsFailed, KvtwistError, OutcomeUnknown, TooLarge, Unavailable
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.enqueue import generated_id
-from kvtwist.recipes.queues.model.failures import error_text
-from kvtwist.recipes.queues.model.layout import Layout, stored
+from kvtwist.runtime.real_clock import real_seconds
 
 ROWS_AT_ONCE: Final = 16
 """A row takes up to seven of a batch's 128 operations."""

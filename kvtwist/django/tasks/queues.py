@@ -20,8 +20,14 @@ from urllib.parse import quote, unquote
 
 from django.conf import settings
 
-from kvtwist.api.operations import Delete, Put
 from kvtwist.blocking import Job
+from kvtwist.client.log import write_record
+from kvtwist.client.operations import Delete, Put
+from kvtwist.client.queues.model.failures import error_text, traceback_text
+from kvtwist.client.queues.model.layout import stored
+from kvtwist.client.queues.scheduling.times import time_of_job
+from kvtwist.client.queues.working.variables import ThreadVariables
+from kvtwist.client.recipes.arguments import helper_prefix
 from kvtwist.django.clients import shared_client
 from kvtwist.django.tasks.framework import (
     find_task,
@@ -36,12 +42,6 @@ from kvtwist.django.tasks.outbox import Outbox
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.model.failures import error_text, traceback_text
-from kvtwist.recipes.queues.model.layout import stored
-from kvtwist.recipes.queues.scheduling.times import time_of_job
-from kvtwist.recipes.queues.working.variables import ThreadVariables
 from kvtwist.workers import command_line
 
 HISTORY_TTL_SECONDS: Final = 30 * 86_400.0

@@ -9,10 +9,10 @@ import json
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final, TypeVar
 
+from kvtwist.client.queues.inspection import JobInfo
+from kvtwist.client.queues.model.notes import LOST
 from kvtwist.django.tasks.framework import stored_error_path
 from kvtwist.errors import JobFailed, LockLost
-from kvtwist.recipes.queues.inspection import JobInfo
-from kvtwist.recipes.queues.model.notes import LOST
 
 RUNS_MAX: Final = 20
 TIMED_OUT: Final = "TimeoutError: the job took longer than "

@@ -9,12 +9,12 @@ from typing import Final
 
 from django.db import Error, connections
 
+from kvtwist.client.log import write_record
+from kvtwist.client.queues.model.failures import error_text
 from kvtwist.django.tasks.outbox import NO_QUERIES, MissingTable, has_engine, outbox_database
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.transactions import is_open
 from kvtwist.errors import KvtwistError, Unavailable
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
 
 SWEEP_SECONDS: Final = 5.0

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from typing import Final
 
 from kvtwist.blocking import Job
+from kvtwist.client.log import write_record
+from kvtwist.client.queues.scheduling.times import time_of_job
 from kvtwist.django.tasks.framework import find_task, tasks
 from kvtwist.django.tasks.records import Call
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.scheduling.times import time_of_job
 
 PAUSE_SECONDS_MIN: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 60.0

@@ -34,12 +34,12 @@ from kvtwist.core.swim import Message
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers, leads_to
-from kvtwist.node.replication.disk_speeds import DiskSpeed
+from kvtwist.node.replication.leadership.disk_speeds import DiskSpeed
 from kvtwist.node.replication.log.compaction import Match
 from kvtwist.wire.codecs.swim_codec import MESSAGES_MAX, read_swim, write_swim
 from kvtwist.wire.commands import Gossip, ReadTopology
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 
 QUIET_ROUNDS_MAX: Final = 3
 """After so many rounds without a `Gossip` from a member that answers, a node asks for its map."""

@@ -19,7 +19,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
 from kvtwist.wire.commands import GetBootstrapState
 from kvtwist.wire.connection.connection import Arguments
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 from kvtwist.wire.values import read_view
 
 ASK_INTERVAL_SECONDS = 0.1

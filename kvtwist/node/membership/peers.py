@@ -13,12 +13,12 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import HelloRefused, NotSent
 from kvtwist.wire.connection.limits import ConnectionLimits
-from kvtwist.wire.connection.link import DEFAULT_TIMES, Link
-from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake, shown
+from kvtwist.wire.link.link import DEFAULT_TIMES, Link
+from kvtwist.wire.link.shared_ticker import SharedTicker
 from kvtwist.wire.tls import Tls
+from kvtwist.wire.write_batch import WriteBatch
 
 
 class Peers:

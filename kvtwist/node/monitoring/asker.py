@@ -12,7 +12,7 @@ from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import NotSent
 from kvtwist.node.membership.peers import Peers
 from kvtwist.wire.connection.connection import Arguments, Parked, Responders
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 
 
 class Asker:

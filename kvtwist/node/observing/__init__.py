@@ -1,1 +1,1 @@
-"""The node's side of atomic reads. The client compares rounds: `kvtwist.kv.atomic_reads`."""
+"""The node's side of atomic reads. The client compares rounds: `kvtwist.client.kv.atomic_reads`."""

@@ -1,7 +1,7 @@
 """The interfaces to the data of a node.
 
 `kvtwist.node.replication.raft_partitions` implements them on disk, `kvtwist.node.partitions.memory`
-in memory, and `kvtwist.node.external.partitions` over another database.
+in memory, and `kvtwist.gateway.partitions` over another database.
 """
 
 from __future__ import annotations

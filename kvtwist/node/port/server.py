@@ -18,14 +18,14 @@ from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.port.access import described
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.port.memory_limit import ConnectionMemoryLimit
-from kvtwist.wire.connection.admission_control import AdmissionControl
 from kvtwist.wire.connection.connection import Connection, Responders
 from kvtwist.wire.connection.limits import MEMBER_BOXES
-from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.overload.admission_control import AdmissionControl
+from kvtwist.wire.overload.run_queue import RunQueue
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 from kvtwist.wire.tls import Tls
+from kvtwist.wire.write_batch import WriteBatch
 
 DRAIN_SECONDS_MAX = 2.0
 SWEEP_SECONDS = 5.0

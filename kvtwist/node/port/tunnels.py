@@ -24,7 +24,6 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvtwist.core.address import Address
-from kvtwist.endpoint import Dialer, OneProtocol, endpoint
 from kvtwist.errors import Refused, Unavailable
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
@@ -33,6 +32,7 @@ from kvtwist.node.port.admission import Admission
 from kvtwist.wire.commands import Tunnel
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.handshake import shown
+from kvtwist.wire.net.endpoint import Dialer, OneProtocol, endpoint
 
 CONNECT_SECONDS: Final = 1.0
 

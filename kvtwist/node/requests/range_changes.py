@@ -1,4 +1,4 @@
-"""Answers `ReadChanges`: one round of a snapshot (`kvtwist.kv.snapshots.copy`).
+"""Answers `ReadChanges`: one round of a snapshot (`kvtwist.client.kv.snapshots.copy`).
 
 Unlike a watch, a round misses nothing that took place before it was sent:
 
@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
-from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.range_changes import Changed, changed_since, expiring, locked, settled_ms
 from kvtwist.core.state.records import FoundRecord
@@ -25,6 +24,7 @@ from kvtwist.node.partitions.interface import Watchable
 from kvtwist.node.requests.page_answers import PageAnswer
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
 from kvtwist.node.requests.router import Router
+from kvtwist.runtime.gather import all_of
 from kvtwist.wire.amp.arguments import NATURAL_MAX
 from kvtwist.wire.commands import HoldRanges, ReadChanges
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder

@@ -46,7 +46,6 @@ from kvtwist.errors import NotSent, Overloaded
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs import fast_codec
-from kvtwist.wire.connection.admission_control import AdmissionControl
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.calls import CallsInFlight
 from kvtwist.wire.connection.http_hint import http_hint
@@ -62,13 +61,14 @@ from kvtwist.wire.connection.requests import (
     Responders,
     responders,
 )
-from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.secure_transport import SecureTransport
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.connection.writer import ConnectionWriter
 from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake
+from kvtwist.wire.overload.admission_control import AdmissionControl
+from kvtwist.wire.overload.run_queue import RunQueue
 from kvtwist.wire.rate_limited_log import RateLimitedLog
+from kvtwist.wire.write_batch import WriteBatch
 
 __all__ = [
     "Arguments",

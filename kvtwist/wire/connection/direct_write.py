@@ -16,7 +16,7 @@ from typing import Any
 
 from twisted.internet import tcp
 
-from kvtwist.tls_transport import TlsTransport
+from kvtwist.wire.net.tls_transport import TlsTransport
 
 DIRECT_BYTES_MAX = 1 << 16
 """The longest direct write. What the socket does not accept is copied, and for longer data this

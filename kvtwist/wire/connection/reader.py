@@ -24,8 +24,8 @@ from kvtwist.wire.amp.boxes import (
 from kvtwist.wire.codecs.fragments import FRAGMENT, Joiner
 from kvtwist.wire.connection.calls import CallsInFlight
 from kvtwist.wire.connection.requests import IncomingRequests
-from kvtwist.wire.connection.run_queue import RunQueue
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
+from kvtwist.wire.overload.run_queue import RunQueue
 
 INVALID_BOXES_MAX: Final = 100
 """How many useless boxes a connection may have: boxes that are neither a request nor an answer, and

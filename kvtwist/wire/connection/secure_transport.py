@@ -1,4 +1,5 @@
-"""`kvtwist.tls_transport` for connections to nodes, where each end has a kvtwist certificate."""
+"""`kvtwist.wire.net.tls_transport` for connections to nodes, where each end has a kvtwist
+certificate."""
 
 from __future__ import annotations
 
@@ -7,7 +8,7 @@ from typing import Any
 
 from kvtwist.core.rights import Certificate
 from kvtwist.errors import HelloRefused
-from kvtwist.tls_transport import TlsTransport
+from kvtwist.wire.net.tls_transport import TlsTransport
 from kvtwist.wire.tls import Tls, certificate_of
 
 

@@ -16,7 +16,7 @@ from kvtwist.wire.amp.boxes import Parts
 from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX
 from kvtwist.wire.connection.direct_write import write_directly
 from kvtwist.wire.connection.send_queue import SendQueue, tag_of_request
-from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.write_batch import WriteBatch
 
 BATCH_BYTES_MAX: Final = 1 << 16
 """A batch with more bytes is written at once, so that the transport can say when it is full. With a

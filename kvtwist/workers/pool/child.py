@@ -20,12 +20,12 @@ from kvtwist.aio import work as aio_work
 from kvtwist.blocking import calls
 from kvtwist.blocking.signals import handling_signals, unhandled_hangup
 from kvtwist.blocking.work import outcome_of
+from kvtwist.client.log import write_record
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.model.failures import error_text
+from kvtwist.client.queues.working import stacks
 from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, LockLost
-from kvtwist.kv.log import write_record
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.model.failures import error_text
-from kvtwist.recipes.queues.working import stacks
 from kvtwist.workers import command_line
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.leftovers import Leftovers

@@ -15,13 +15,13 @@ from numbers import Real
 from typing import Any, Final
 
 from kvtwist import errors
-from kvtwist.api import operations
-from kvtwist.api.operations import Enqueue
-from kvtwist.api.records import Record
-from kvtwist.recipes.queues.claiming.job_writes import Removal
-from kvtwist.recipes.queues.enqueue import commit_jobs
-from kvtwist.recipes.queues.model.failures import ChildError
-from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.client import operations
+from kvtwist.client.operations import Enqueue
+from kvtwist.client.queues.claiming.job_writes import Removal
+from kvtwist.client.queues.enqueue import commit_jobs
+from kvtwist.client.queues.model.failures import ChildError
+from kvtwist.client.queues.model.lifecycle import Event
+from kvtwist.client.records import Record
 
 _TUPLES: Final = (Record, Removal, errors.FailedCondition)
 _DATACLASSES: Final = (

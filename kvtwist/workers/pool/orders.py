@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakSet
 
-from kvtwist.forks import after_fork
+from kvtwist.runtime.forks import after_fork
 
 DUMP_BYTES_MAX: Final = 1 << 17
 

@@ -19,15 +19,15 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, 
 from twisted.python.failure import Failure
 
 from kvtwist import __version__
-from kvtwist.concurrency.waiting import shielded
+from kvtwist.client.queues.claiming.attempt import Attempt, wait_at_most
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working.handlers import Running
+from kvtwist.client.queues.working.pools import Slot, SlotFailed
+from kvtwist.client.queues.working.sharing import ReportShared, SharingWarning
 from kvtwist.errors import LockLost
-from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working import stacks
-from kvtwist.recipes.queues.working.handlers import Running
-from kvtwist.recipes.queues.working.pools import Slot, SlotFailed
-from kvtwist.recipes.queues.working.sharing import ReportShared, SharingWarning
+from kvtwist.runtime.waiting import shielded
 from kvtwist.workers import command_line, job_guard
 from kvtwist.workers.pool.messages import decode, encode
 from kvtwist.workers.pool.orders import Orders

@@ -17,16 +17,16 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import Condition
 from kvtwist.blocking.thread_queue import ThreadQueue
+from kvtwist.client.operations import Condition
+from kvtwist.client.queues.claiming.claims import send_fenced, why_overtaken
+from kvtwist.client.queues.model import failures
+from kvtwist.client.queues.model.layout import id_of, shown
+from kvtwist.client.queues.model.lifecycle import Event
+from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.spans import JobTracer
+from kvtwist.client.queues.source import Source
 from kvtwist.errors import ConditionsFailed, LockLost, Unavailable
-from kvtwist.recipes.queues.claiming.claims import send_fenced, why_overtaken
-from kvtwist.recipes.queues.model import failures
-from kvtwist.recipes.queues.model.layout import id_of, shown
-from kvtwist.recipes.queues.model.lifecycle import Event
-from kvtwist.recipes.queues.model.notes import Note
-from kvtwist.recipes.queues.model.spans import JobTracer
-from kvtwist.recipes.queues.source import Source
 from kvtwist.workers.job_guard import seconds
 from kvtwist.workers.pool.messages import decode, encode
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Container, Iterable, Iterator, Sequence
 
-from kvtwist.kv.watching.watch import Change
+from kvtwist.client.kv.watching.watch import Change
 from tests.linearizability.history import Kind, Operation
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.kv.watching.watch import Change
+from kvtwist.client.kv.watching.watch import Change
 from tests.chaos.gateways.sightings import wrong_with_watch
 from tests.linearizability.history import Kind, Outcome
 from tests.linearizability.written import KEY, ended, got, put, removed, unknown

@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client.client import Client
+from kvtwist.client.kv.watching.watch import Change, Watch
 from kvtwist.errors import Unavailable
-from kvtwist.kv.watching.watch import Change, Watch
 from tests.chaos.values import name_of
 
 _LOOK_SECONDS = 0.1

@@ -8,9 +8,9 @@ from kvtwist.core.status.clocks import skews
 from kvtwist.core.status.status import status_object
 from kvtwist.service import parts
 from kvtwist.wire.commands import ReadClock
+from tests.client.recipes.case import start
 from tests.cluster import ip_of
 from tests.durable import DurableCase
-from tests.recipes.case import start
 from tests.web.metrics import read_metrics
 from tests.web.test_node import HTTP_PORT, get
 

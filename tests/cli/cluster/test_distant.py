@@ -11,7 +11,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.wire import commands
 from tests.cli.test_show import Console
-from tests.client.test_reach import ReachCase
+from tests.client.connections.test_reach import ReachCase
 from tests.cluster import CLIENT_IP, ip_of
 
 

@@ -3,9 +3,9 @@
 import tracemalloc
 
 from kvtwist.cli.cluster.du import Levels, du
-from kvtwist.kv.sending import scan_pages
+from kvtwist.client.fanout import scan_pages
 from tests.cli.test_commands import CommandTestCase
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 
 KEYS = {
     "app": "",

@@ -15,9 +15,9 @@ from kvtwist.core.words import size
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.limits import Limits
 from kvtwist.service import Node, NodeConfig
+from tests.client.recipes.case import start
 from tests.cluster import MemoryCluster, ip_of
-from tests.engines.gateways import Gateways
-from tests.recipes.case import start
+from tests.gateway.gateways import Gateways
 from tests.web.test_node import HTTP_PORT, get
 
 BOUND = 4_000_000

@@ -7,10 +7,10 @@ from kvtwist.cli.run import exit_code_of
 from kvtwist.core.status.status import status_object
 from kvtwist.core.status.view import view_of
 from kvtwist.errors import NotDone
-from kvtwist.http.consul.replies import of_error
-from kvtwist.wire.connection.admission_control import AdmissionControl
+from kvtwist.proxies.http.consul.replies import of_error
+from kvtwist.wire.overload.admission_control import AdmissionControl
+from tests.client.recipes.case import start
 from tests.durable import DurableCase
-from tests.recipes.case import start
 
 
 class OverloadedTests(DurableCase):

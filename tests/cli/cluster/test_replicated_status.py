@@ -12,11 +12,11 @@ from kvtwist import __version__
 from kvtwist.cli.cluster import ring as cluster_commands
 from kvtwist.cli.cluster.status import status
 from kvtwist.cli.show import Printer
+from kvtwist.client.connections.detour import Detour
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, group_of
 from kvtwist.core.rights import Kind
 from kvtwist.errors import DiskFull, KvtwistError, Unavailable
-from kvtwist.kv.sending.detour import Detour
 from kvtwist.wire import commands
 from tests.cli.cluster.test_status import StatusTestCase
 from tests.cli.test_commands import PEERS

@@ -22,7 +22,7 @@ from tests.cli.test_commands import PEERS
 from tests.cli.test_show import Console
 from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.durable import DurableCluster
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 
 
 class TopTestCase(SynchronousTestCase):

@@ -10,7 +10,7 @@ from kvtwist.errors import Forbidden, ManyFailed, Unavailable
 from tests.cli.data.test_import import ClusterCommandTestCase
 from tests.cli.data.test_undo import backup_of, state_of
 from tests.cluster import CLIENT_IP
-from tests.http.consul.case import Proxy
+from tests.proxies.http.consul.case import Proxy
 
 FLAGS = 2**64 - 1
 

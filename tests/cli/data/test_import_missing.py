@@ -9,7 +9,7 @@ from tests.cli.data.test_import import transfer_of
 from tests.cli.test_show import Console
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 
 VALUES = {f"k{number}": "old" for number in range(100)} | {"large": "x" * (2 << 20)}
 EXISTING = dict.fromkeys(["k0", "k90", "k91", "large"], "new")

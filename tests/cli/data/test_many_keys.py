@@ -13,8 +13,8 @@ from kvtwist.cli.data import live_export, many_keys
 from kvtwist.cli.data import one_key as data
 from kvtwist.cli.data.watch import watch
 from kvtwist.cli.show import Printer
+from kvtwist.client.kv import kv as client_module
 from kvtwist.errors import ConfigurationError, TooLarge
-from kvtwist.kv import kv as client_module
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console
 from tests.cluster import CLIENT_IP

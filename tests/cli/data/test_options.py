@@ -13,8 +13,8 @@ from kvtwist.cli.data.command import read_stdin
 from kvtwist.cli.data.register import register
 from kvtwist.cli.source import Source
 from kvtwist.client import Increment, Put
+from kvtwist.client.kv import ranges
 from kvtwist.errors import ConfigurationError, Unavailable
-from kvtwist.kv import ranges
 from kvtwist.wire.connection import limits
 from tests.cli.test_shell import ShellCase
 from tests.cli.test_show import Console

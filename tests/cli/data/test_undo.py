@@ -18,20 +18,20 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli.data import backup_export
 from kvtwist.cli.data.importing import staging, transfer
 from kvtwist.cli.show import Printer
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.recipes.acquisition import unique_name
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.snapshot import Snapshot
 from kvtwist.core.state.transactions import Intent
 from kvtwist.errors import ConfigurationError
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.acquisition import unique_name
 from kvtwist.storage import backup
 from kvtwist.storage.backup import BackupHeader, BackupReader, BackupWriter
 from kvtwist.storage.offline.reading import read_records
 from tests.cli.data.test_import import GOOD, ClusterCommandTestCase, read, transfer_of
 from tests.cli.test_main import CommandLineTestCase
 from tests.cli.test_show import Console
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 from tests.releases import FIXTURES
 from tests.releases.stored import Stored
 from tests.storage.test_transactions import PART

@@ -6,9 +6,9 @@ import json
 
 from kvtwist.cli.local import keys
 from kvtwist.cli.local.dashboard import keys_resource
-from kvtwist.http.consul.api import Api
-from kvtwist.http.consul.settings import Settings
-from kvtwist.http.messages import Request
+from kvtwist.proxies.http.consul.api import Api
+from kvtwist.proxies.http.consul.settings import Settings
+from kvtwist.proxies.http.messages import Request
 from tests.cli.local.test_dashboard import post
 from tests.cluster import CLIENT_IP
 from tests.durable import DurableCase

@@ -10,12 +10,12 @@ from kvtwist.cli import confirmation
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.queues import commands
 from kvtwist.cli.shell import completions
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.queues import inspection
+from kvtwist.client.queues.managing import repair
+from kvtwist.client.queues.model.layout import Layout, stored
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import TooLarge, Unavailable
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues import inspection
-from kvtwist.recipes.queues.managing import repair
-from kvtwist.recipes.queues.model.layout import Layout, stored
 from tests.certificates import Certificates
 from tests.cli.files.test_check import Terminal
 from tests.cli.queues.case import QueueCommandCase

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli.queues.dashboard import server
 from kvtwist.cli.queues.dashboard.rows import queue_row
 from kvtwist.client import QueueStats, ScheduleInfo
-from kvtwist.recipes.queues.managing.stats import CappedStats
-from kvtwist.recipes.queues.managing.workers import WorkerInfo
+from kvtwist.client.queues.managing.stats import CappedStats
+from kvtwist.client.queues.managing.workers import WorkerInfo
 from tests.cli.local.test_keys import ask
 from tests.cli.queues.case import QueueCommandCase
 

@@ -10,10 +10,10 @@ from twisted.trial.unittest import SkipTest
 from kvtwist.cli.client_log import PrintedLog
 from kvtwist.cli.queues.metrics import Exporter
 from kvtwist.cli.show import Printer
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.queues import inspection
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import Unavailable
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues import inspection
 from tests.certificates import Certificates
 from tests.cli.queues.case import QueueCommandCase
 from tests.cli.test_show import Console

@@ -20,8 +20,8 @@ from kvtwist import aio, blocking
 from kvtwist.cli.program import cli
 from kvtwist.cli.queues.application import Application
 from kvtwist.client import Client
+from kvtwist.client.queues.claiming.attempt import STOP_SECONDS
 from kvtwist.errors import ConfigurationError
-from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
 from kvtwist.workers import command_line, logs, options, process
 from tests.manual import block
 

@@ -8,16 +8,16 @@ from functools import partial
 from twisted.internet.defer import fail, gatherResults
 
 from kvtwist.cli.queues.metrics import Exporter
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.queues.working.handlers import twisted_start
+from kvtwist.client.queues.working.worker import checked_options, local_worker
 from kvtwist.errors import DiskFull, Forbidden
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.working.handlers import twisted_start
-from kvtwist.recipes.queues.working.worker import checked_options, local_worker
 from kvtwist.workers.group import Group
 from kvtwist.workers.reporter import reporters_of
 from tests.certificates import Certificates
 from tests.cli.queues.case import QueueCommandCase
+from tests.client.recipes.case import RecipeCase
 from tests.durable import DurableCluster
-from tests.recipes.case import RecipeCase
 from tests.web.metrics import read_metrics
 
 

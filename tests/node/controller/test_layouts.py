@@ -15,6 +15,9 @@ from twisted.logger import LogLevel
 from kvtwist.cli.files.backup import backup
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.client import Condition, Delete, Get, Increment, Put
+from kvtwist.client.fanout.rounds import PlainObserveKeys, Round
+from kvtwist.client.fanout.scan_pages import ScanPages
+from kvtwist.client.kv.snapshots.rounds import Rounds
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, SEAL, SHARED, group_of
 from kvtwist.core.controller import layout
@@ -29,9 +32,6 @@ from kvtwist.core.state.scan import BYTES_MAX, ScanRange
 from kvtwist.core.state.snapshot import restore
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import ConditionsFailed, ConfigurationError, KvtwistError, Refused
-from kvtwist.kv.sending.rounds import PlainObserveKeys, Round
-from kvtwist.kv.sending.scan_pages import ScanPages
-from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.transactions.participant import Participants

@@ -19,7 +19,7 @@ from kvtwist.core.state.operations import Put
 from kvtwist.errors import KvtwistError, Refused
 from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.replication.driving.replica import Replica
-from kvtwist.node.replication.leader_balancer import LeaderBalancer
+from kvtwist.node.replication.leadership.leader_balancer import LeaderBalancer
 from kvtwist.wire import commands
 from tests.cluster import CLIENT_IP
 from tests.durable import DurableCase, replicas_of

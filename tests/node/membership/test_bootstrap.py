@@ -7,9 +7,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.address import Address
 from kvtwist.errors import Unavailable
 from kvtwist.wire.commands import Status
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 

@@ -7,8 +7,8 @@ import re
 from twisted.internet.defer import Deferred
 from twisted.logger import LogLevel
 
-from kvtwist.api.operations import Put
 from kvtwist.cli.files.backup_source import require_one_cluster
+from kvtwist.client.operations import Put
 from kvtwist.core.address import Address
 from kvtwist.core.cluster import lineage
 from kvtwist.core.status.status import status_object

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from itertools import pairwise, product
 
+from kvtwist.client.connections.links import Links
 from kvtwist.core.ring import partition_of
 from kvtwist.core.swim import State
-from kvtwist.kv.sending.links import Links
 from kvtwist.node.membership.liveness import MemberView, NodeLiveness
 from kvtwist.wire.commands import DescribeTopology
 from kvtwist.wire.values import read_topology

@@ -28,9 +28,9 @@ from kvtwist.wire.commands import (
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.simulated import LATENCY_SECONDS, Network
 

@@ -12,7 +12,7 @@ from kvtwist.wire import commands
 from tests.cluster import PORT, ip_of
 from tests.durable import PARTITIONS, DurableCase, DurableCluster, SteadyDisk
 from tests.node.test_restore import RestoreCase
-from tests.wire.connection.test_link import Names
+from tests.wire.link.test_link import Names
 
 
 class TemplateCase(DurableCase):

@@ -11,7 +11,7 @@ from kvtwist.wire.amp.boxes import write_box
 from kvtwist.wire.amp.codec import codec_of
 from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
-from tests.engines.gateways import Gateways
+from tests.gateway.gateways import Gateways
 from tests.inside import tallies_of
 from tests.node.port.test_rights import ARGUMENTS, Caller
 from tests.wire.loopback import Outcome

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client.sending import runner
 from kvtwist.core.state.answers import Advanced, Expired
 from kvtwist.core.state.commands import NO_SESSION, Advance, Command, Expire, Write
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Put
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.errors import DiskFull, KvtwistError, NotLeader, OutcomeUnknown
-from kvtwist.kv.sending import runner
 from kvtwist.node.partitions.callbacks import WriteCallback
 from kvtwist.node.partitions.expiry import EXPIRY_TICKS, Expiry
 from tests.durable import DurableCase

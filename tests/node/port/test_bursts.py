@@ -8,8 +8,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.node.limits import Limits
-from kvtwist.tls_transport import TlsTransport
 from kvtwist.wire.amp.boxes import write_box
+from kvtwist.wire.net.tls_transport import TlsTransport
 from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCluster

@@ -11,9 +11,9 @@ from kvtwist.cli.cert.authority import now
 from kvtwist.cli.cluster.status import status
 from kvtwist.cli.program import Invocation
 from kvtwist.cli.show import Printer
+from kvtwist.client.log import StandardLog
 from kvtwist.core.address import Address
 from kvtwist.core.rights import Kind, Principal
-from kvtwist.kv.log import StandardLog
 from tests.certificates import Certificates
 from tests.cli.test_show import Console
 from tests.client.test_log import Lines

@@ -33,10 +33,10 @@ from kvtwist.wire.amp.boxes import (
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.error_codec import read_error
 from kvtwist.wire.commands import CompareAndSet, Delete, Get, Hello, Ping, Put
-from kvtwist.wire.connection import link as link_module
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link import link as link_module
 from tests.cluster import MemoryCluster
 from tests.wire.boxes import request_box
 

@@ -15,7 +15,6 @@ from kvtwist.core.raft import Configuration
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.core.state import operations
 from kvtwist.core.state.commands import VersionCondition
-from kvtwist.endpoint import endpoint
 from kvtwist.errors import HelloRefused
 from kvtwist.testing.network import Host
 from kvtwist.wire import commands
@@ -23,8 +22,9 @@ from kvtwist.wire.amp.boxes import ASK, ERROR_CODE, Box, BoxReader, write_box
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.fragments import cut
 from kvtwist.wire.commands import COMMANDS
-from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link.secure_endpoint import SecureEndpoint
+from kvtwist.wire.net.endpoint import endpoint
 from kvtwist.wire.tls import Tls
 from tests.certificates import CarelessTls, Certificates
 from tests.cluster import CLIENT_IP
@@ -285,7 +285,7 @@ class TableTests(SynchronousTestCase):
             self.assertEqual(found, expected, form.__name__)
 
     def test_only_the_last_key_or_range_is_forbidden(self):
-        """Gateways alone answer `ReadSnapshot`: `tests.engines.test_snapshot_requests`."""
+        """Gateways alone answer `ReadSnapshot`: `tests.gateway.test_snapshot_requests`."""
         caller = self.callers()["writes"]()
         for last, is_forbidden in ((b"a:{t}2", False), (b"b:{t}2", True)):
             keys = [b"a:{t}1", last]

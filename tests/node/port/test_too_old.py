@@ -7,8 +7,8 @@ from twisted.logger import formatEvent, globalLogPublisher
 from twisted.protocols import amp
 
 from kvtwist import __version__
+from kvtwist.client.connections import links
 from kvtwist.errors import HelloRefused, NotDone
-from kvtwist.kv.sending import links
 from kvtwist.wire.commands import Hello
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake

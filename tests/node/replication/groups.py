@@ -50,7 +50,7 @@ from kvtwist.storage.layout import (
 from kvtwist.storage.snapshots import read_snapshot, remove_orphans
 from kvtwist.storage.states import load_state, new_state
 from kvtwist.wire import commands
-from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.write_batch import WriteBatch
 from tests.durable import SteadyDisk
 from tests.simulated import LATENCY_SECONDS, Network
 

@@ -1,4 +1,4 @@
-"""A leader that is behind refuses writes. `tests.client.test_overload` has the rates."""
+"""A leader that is behind refuses writes. `tests.client.sending.test_overload` has the rates."""
 
 from kvtwist.errors import Overloaded
 from kvtwist.node.replication.log.backlog import WRITES_MIN

@@ -4,8 +4,8 @@ import contextlib
 
 from kvtwist.client import Delete, Increment, Put
 from kvtwist.errors import DiskFull
+from tests.client.recipes.case import start
 from tests.node.replication.test_room import MIB, RESERVE, VALUE, RoomCase
-from tests.recipes.case import start
 
 
 class CleanupTests(RoomCase):

@@ -8,7 +8,7 @@ from kvtwist.storage import expiries
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.store import Store
 from kvtwist.testing.memory_engine import MemoryEngine
-from tests.client.test_scan import items_of
+from tests.client.kv.test_scan import items_of
 from tests.durable import DurableCase
 from tests.expiries import index_problem
 from tests.seeds import scaled

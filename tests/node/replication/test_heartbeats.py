@@ -8,13 +8,13 @@ from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
+from kvtwist.client.connections.detour import Detour
 from kvtwist.errors import OutcomeUnknown
-from kvtwist.kv.sending.detour import Detour
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.amp.boxes import BoxLimits, BoxReader, write_box
 from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX
 from kvtwist.wire.commands import Ping
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.simulated import LATENCY_SECONDS
 

@@ -12,13 +12,13 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Configuration, Role
 from kvtwist.node.replication.driving.multiraft import SAVE_TICKS
-from kvtwist.node.replication.leader_balancer import LeaderBalancer
+from kvtwist.node.replication.leadership.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.log import compaction
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.snapshots import read_snapshot
 from kvtwist.wire import commands
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
+from kvtwist.wire.link.link import Link
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase
 from tests.inside import handshake_of, partitions_of

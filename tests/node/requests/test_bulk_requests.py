@@ -12,6 +12,7 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client.fanout.bulk_request import BOX_KEYS_MAX
 from kvtwist.core.address import Address
 from kvtwist.errors import (
     KvtwistError,
@@ -22,7 +23,6 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
-from kvtwist.kv.sending.bulk_request import BOX_KEYS_MAX
 from kvtwist.node.limits import Limits
 from kvtwist.wire.amp import arguments as arguments_module
 from kvtwist.wire.amp.arguments import BLOBS_MAX
@@ -31,9 +31,9 @@ from kvtwist.wire.codecs.error_codec import read_error, unpack_error
 from kvtwist.wire.commands import ANSWER_BYTES_MAX, DeleteMany, Get, GetMany, Put, PutMany
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import ConnectionLimits
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.wire.boxes import request_box
 

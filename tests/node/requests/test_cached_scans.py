@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.errors import Unavailable
 from kvtwist.node.replication.serving import range_reads
-from tests.client.test_scan import items_of
+from tests.client.kv.test_scan import items_of
 from tests.durable import DurableCase
 from tests.inside import partitions_of
 

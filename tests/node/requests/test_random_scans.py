@@ -6,7 +6,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Delete, Get, Put
-from kvtwist.kv import scan
+from kvtwist.client.kv import scan
 from kvtwist.storage import record_cache
 from kvtwist.testing import SimulatedCluster
 from tests.durable import shorten_logs

@@ -17,9 +17,9 @@ from kvtwist.errors import (
 )
 from kvtwist.node.limits import Limits
 from kvtwist.wire import commands
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SkipTest
 
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, free_ports
-from tests.redis.replies import request, take_replies
+from tests.proxies.redis.replies import request, take_replies
 
 
 def need(*programs):
@@ -49,7 +49,7 @@ def started(test, nodes=1):
 
 
 class Caller:
-    """Its replies are those of `tests.redis.replies`."""
+    """Its replies are those of `tests.proxies.redis.replies`."""
 
     def __init__(self, port):
         self.socket = socket.create_connection(("127.0.0.1", port), SECONDS_MAX)

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.processes.nodes import KVCLI, Processes, free_ports_in_a_row
 from tests.processes.redis.servers import Caller, started
-from tests.redis.replies import request, take_replies
+from tests.proxies.redis.replies import request, take_replies
 
 SET = "redis.call('set', KEYS[1], 'changed') "
 LIMITS = "--script-seconds-max=0.5", "--script-bytes-max=1MiB", "--timeout=18"

@@ -15,8 +15,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import Consistency
 from kvtwist.client import Client, Condition, Get, Put
+from kvtwist.client.operations import Consistency
 from kvtwist.core.address import Address
 from kvtwist.errors import ConditionsFailed, KvtwistError, ManyFailed, NotDone
 from kvtwist.testing.network import Network

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from kvtwist.client.connections import cluster_choice
+from kvtwist.client.connections.links import Links
 from kvtwist.core.cluster import accusations
 from kvtwist.core.cluster.accusations import History
-from kvtwist.kv.sending import cluster_choice
-from kvtwist.kv.sending.links import Links
 from kvtwist.node.membership import clones
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.clones import CloneCheck

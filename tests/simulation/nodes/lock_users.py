@@ -10,9 +10,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client, Get, HeldLock, Put
+from kvtwist.client.recipes.renewal import LEASE_OVER
 from kvtwist.core.address import Address
 from kvtwist.errors import KvtwistError, LockLost
-from kvtwist.recipes.renewal import LEASE_OVER
 from kvtwist.testing.network import Host, Network
 from tests.simulation.nodes.history import History
 

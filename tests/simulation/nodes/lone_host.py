@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from kvtwist.client import Client
+from kvtwist.client.connections.cluster_choice import WAIT_SECONDS
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import Unavailable
-from kvtwist.kv.sending.cluster_choice import WAIT_SECONDS
 from kvtwist.service import NodeConfig
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.supervised import SupervisedMachine
 from tests.simulation.nodes.world import World

@@ -11,13 +11,13 @@ from random import Random
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from kvtwist.client.kv.watching import watch_polls
+from kvtwist.client.recipes import locks
+from kvtwist.client.sending import runner
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller import layout, planner, rows
 from kvtwist.core.state import changes
-from kvtwist.kv.sending import runner
-from kvtwist.kv.watching import watch_polls
-from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration, sealing
 from kvtwist.node.eviction import durable, evictor
 from kvtwist.node.partitions import reader
@@ -25,8 +25,8 @@ from kvtwist.node.replication.driving import multiraft, recovery, replica
 from kvtwist.node.replication.log import backlog, compaction, large_writes
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
-from kvtwist.recipes import locks
 from kvtwist.storage import record_cache
+from kvtwist.wire.net.dns import Names
 from tests.expiries import draw_pages
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.planting import Patch, instead

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from kvtwist.kv.sending import runner
-from kvtwist.kv.sending.sessions import ClientSession
-from kvtwist.kv.sending.window import Window
+from kvtwist.client.sending import runner
+from kvtwist.client.sending.sessions import ClientSession
+from kvtwist.client.sending.window import Window
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes import bursts
 from tests.simulation.nodes.plan import Plan

@@ -66,12 +66,12 @@ FOUND_BY = {
         "core.controller.test_reconfiguration.ExampleTests.test_the_leader_moves"
     ),
     "learner_answers_stale_reads": "node.requests.test_stale_reads.OtherNodesTests.test_a_learner",
-    "lease_begins_with_the_answer": "client.test_locks.TakeTests.test_late_answer",
-    "lock_deleted_without_version": "client.test_locks.HeldTests.test_another_holder",
+    "lease_begins_with_the_answer": "client.recipes.test_locks.TakeTests.test_late_answer",
+    "lock_deleted_without_version": "client.recipes.test_locks.HeldTests.test_another_holder",
     "lost_by_one_opinion": "core.controller.test_planner.LostMemberTests.test_others_hear_it",
     "lost_proposals_are_not_done": "node.requests.test_requests.OutcomeTests.test_deposed",
     "lost_session_begins_anew": (
-        "client.test_exactly_once.FrozenTests.test_the_session_expires_between_attempts"
+        "client.sending.test_exactly_once.FrozenTests.test_the_session_expires_between_attempts"
     ),
     "map_used_before_saved": "node.controller.test_moves.EndedReplicaTests.test_a_crash",
     "map_written_without_epoch": (
@@ -121,7 +121,7 @@ FOUND_BY = {
     "replica_made_by_message": "node.controller.test_moves.EndedReplicaTests.test_a_late_message",
     "retry_carried_out_again": "core.state.test_sessions.SessionTests.test_duplicate",
     "sessions_left_behind": "node.snapshots.test_snapshots.CatchUpTests.test_a_retry_after_it",
-    "sessions_of_each_node": "client.test_exactly_once.RestartTests.test_increments",
+    "sessions_of_each_node": "client.sending.test_exactly_once.RestartTests.test_increments",
     "silent_group_never_wakes": "core.raft.test_quiescence.WakingTests.test_suspicion",
     "slow_leader_stays": (
         "simulation.nodes.test_accidents.AccidentTests.test_a_disk_that_stays_slow"

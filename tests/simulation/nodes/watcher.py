@@ -15,10 +15,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Change, Client
+from kvtwist.client.kv.cursor import read_cursor
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Compacted, KvtwistError
-from kvtwist.kv.cursor import read_cursor
 from kvtwist.testing.network import Network
 from tests.simulation.nodes.cache_writers import PREFIX
 from tests.simulation.nodes.history import History

@@ -14,13 +14,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from kvtwist.client.kv.kv import KV
+from kvtwist.client.queues.claiming.attempt import Attempt
+from kvtwist.client.queues.model.layout import id_of, shown
+from kvtwist.client.queues.model.lifecycle import Event, Move
+from kvtwist.client.queues.model.policy import SUSPECT_LOST
+from kvtwist.client.queues.working import taking
 from kvtwist.errors import ConditionsFailed
-from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.claiming.attempt import Attempt
-from kvtwist.recipes.queues.model.layout import id_of, shown
-from kvtwist.recipes.queues.model.lifecycle import Event, Move
-from kvtwist.recipes.queues.model.policy import SUSPECT_LOST
-from kvtwist.recipes.queues.working import taking
 from tests.simulation.planting import Patch
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from kvtwist.recipes.queues.finding.clock import DELAY_AGE_SECONDS
+from kvtwist.client.queues.finding.clock import DELAY_AGE_SECONDS
 from tests.simulation.recipes.notes import Notes
 from tests.simulation.recipes.plan import WALL_ERRORS_SECONDS, Plan
 

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any
 
 from kvtwist.client import Increment
-from kvtwist.recipes.outages import RETRY_SECONDS_MAX
-from kvtwist.recipes.queues.model.layout import id_of, shown
-from kvtwist.recipes.queues.queue import checked_queue
-from kvtwist.recipes.queues.scheduling.scheduler import PAUSE_SECONDS_MAX
+from kvtwist.client.queues.model.layout import id_of, shown
+from kvtwist.client.queues.queue import checked_queue
+from kvtwist.client.queues.scheduling.scheduler import PAUSE_SECONDS_MAX
+from kvtwist.client.recipes.outages import RETRY_SECONDS_MAX
 from tests.simulation.recipes.job_invariants import WAKE_SECONDS
 from tests.simulation.recipes.jobs import OUTAGES, Task
 from tests.simulation.recipes.plan import EPOCH_SECONDS

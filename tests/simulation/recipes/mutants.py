@@ -9,28 +9,28 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.api.operations import Condition, Enqueue, Fence
-from kvtwist.recipes import renewal, semaphores
-from kvtwist.recipes.leases import Lease
-from kvtwist.recipes.outages import pause_up_to
-from kvtwist.recipes.queues import enqueue
-from kvtwist.recipes.queues.claiming import attempt
-from kvtwist.recipes.queues.claiming.claims import Claim
-from kvtwist.recipes.queues.claiming.job_writes import JobWrites, Removal
-from kvtwist.recipes.queues.finding import finder
-from kvtwist.recipes.queues.finding.finder import Finder
-from kvtwist.recipes.queues.finding.survey import Survey
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.model.layout import Entry
-from kvtwist.recipes.queues.model.lifecycle import Event
-from kvtwist.recipes.queues.model.policy import Policy
-from kvtwist.recipes.queues.scheduling import scheduler
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
-from kvtwist.recipes.queues.scheduling.times import checked_schedule
-from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working import taking, worker
-from kvtwist.recipes.registrations import Registering
-from kvtwist.recipes.renewal import Renewal
+from kvtwist.client.operations import Condition, Enqueue, Fence
+from kvtwist.client.queues import enqueue
+from kvtwist.client.queues.claiming import attempt
+from kvtwist.client.queues.claiming.claims import Claim
+from kvtwist.client.queues.claiming.job_writes import JobWrites, Removal
+from kvtwist.client.queues.finding import finder
+from kvtwist.client.queues.finding.finder import Finder
+from kvtwist.client.queues.finding.survey import Survey
+from kvtwist.client.queues.jobs import Job
+from kvtwist.client.queues.model.layout import Entry
+from kvtwist.client.queues.model.lifecycle import Event
+from kvtwist.client.queues.model.policy import Policy
+from kvtwist.client.queues.scheduling import scheduler
+from kvtwist.client.queues.scheduling.scheduler import Scheduler
+from kvtwist.client.queues.scheduling.times import checked_schedule
+from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working import taking, worker
+from kvtwist.client.recipes import renewal, semaphores
+from kvtwist.client.recipes.leases import Lease
+from kvtwist.client.recipes.outages import pause_up_to
+from kvtwist.client.recipes.registrations import Registering
+from kvtwist.client.recipes.renewal import Renewal
 from tests.simulation.planting import Mutants, Patch, instead
 
 MUTANTS = Mutants()

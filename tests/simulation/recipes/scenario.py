@@ -15,9 +15,9 @@ from random import Random
 from typing import Any
 
 from kvtwist.client import Put
+from kvtwist.client.queues.model.layout import due_seconds, id_of, is_timed
+from kvtwist.client.queues.queue import checked_queue
 from kvtwist.errors import Refused
-from kvtwist.recipes.queues.model.layout import due_seconds, id_of, is_timed
-from kvtwist.recipes.queues.queue import checked_queue
 from tests.simulation.recipes.invariants import registration_seconds
 from tests.simulation.recipes.job_invariants import LOST_SPARE
 from tests.simulation.recipes.jobs import EFFECTS, FIRST, ORDERS, OUTAGES, QUEUES

@@ -14,8 +14,8 @@ from typing import Any
 
 from kvtwist import errors
 from kvtwist.client import Condition, Increment, Put
-from kvtwist.recipes.outages import RETRY_SECONDS_MAX
-from kvtwist.recipes.queues.scheduling.scheduler import PAUSE_SECONDS_MAX
+from kvtwist.client.queues.scheduling.scheduler import PAUSE_SECONDS_MAX
+from kvtwist.client.recipes.outages import RETRY_SECONDS_MAX
 from tests.simulation.recipes.job_invariants import WAKE_SECONDS
 from tests.simulation.recipes.jobs import BACKOFF_SECONDS, OUTAGES, JobFailed, Task
 from tests.simulation.recipes.plan import EPOCH_SECONDS

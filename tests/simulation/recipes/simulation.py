@@ -15,13 +15,13 @@ from twisted.internet.task import deferLater
 from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 
 from kvtwist.client import Client
+from kvtwist.client.kv.view import View
+from kvtwist.client.log import Log
+from kvtwist.client.queues import enqueue
+from kvtwist.client.queues.model import policy
+from kvtwist.client.queues.working import taking
+from kvtwist.client.recipes import locks, semaphores
 from kvtwist.core.address import Address
-from kvtwist.kv.log import Log
-from kvtwist.kv.view import View
-from kvtwist.recipes import locks, semaphores
-from kvtwist.recipes.queues import enqueue
-from kvtwist.recipes.queues.model import policy
-from kvtwist.recipes.queues.working import taking
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality

@@ -1,7 +1,7 @@
 """The simulator notices jobs that a step of a clock stalls."""
 
-from kvtwist.recipes.queues.finding import survey
-from kvtwist.recipes.queues.model.layout import Entry
+from kvtwist.client.queues.finding import survey
+from kvtwist.client.queues.model.layout import Entry
 from tests.simulation.nodes.test_simulation import RunCase
 from tests.simulation.recipes import scenario
 from tests.simulation.recipes.test_simulation import run

@@ -9,10 +9,10 @@ from twisted.internet.defer import ensureDeferred
 
 from kvtwist.cli.cluster.asking import survey_of
 from kvtwist.client import Client, Put
+from kvtwist.client.recipes import locks
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import KvtwistError
-from kvtwist.recipes import locks
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import ip_of
 from tests.durable import DurableCluster, replicas_of

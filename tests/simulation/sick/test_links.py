@@ -4,7 +4,7 @@ from itertools import pairwise
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.node.replication.link_speeds import LinkSpeeds
+from kvtwist.node.replication.leadership.link_speeds import LinkSpeeds
 from tests.simulation.sick.cell import Cell, Plan
 from tests.simulation.sick.checks import failed_checks
 

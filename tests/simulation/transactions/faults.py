@@ -11,12 +11,12 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
+from kvtwist.client.kv.snapshots.rounds import Rounds
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
-from kvtwist.kv.sending.runner import RequestRunner
-from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.transactions import recovery

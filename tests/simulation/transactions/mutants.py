@@ -6,7 +6,9 @@ from dataclasses import replace
 from typing import Any
 
 from kvtwist.cli.files.backup_cut import Cut
-from kvtwist.concurrency import group_commit
+from kvtwist.client.kv import hot_transactions
+from kvtwist.client.kv.snapshots import copy
+from kvtwist.client.sending.seen_revisions import SeenRevisions
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.answers import NotWritten
 from kvtwist.core.state.machine import StateMachine
@@ -14,9 +16,6 @@ from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.errors import KvtwistError
-from kvtwist.kv import hot_transactions
-from kvtwist.kv.sending.seen_revisions import SeenRevisions
-from kvtwist.kv.snapshots import copy
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving import range_reads, reads
 from kvtwist.node.replication.serving.lock_queue import LockQueue
@@ -26,6 +25,7 @@ from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import Recovery
+from kvtwist.runtime import group_commit
 from kvtwist.storage import snapshots
 from tests.simulation.planting import Mutants, Patch, instead, planted
 

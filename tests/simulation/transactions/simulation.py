@@ -11,14 +11,14 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from kvtwist.client.fanout.rounds import Round
+from kvtwist.client.fanout.scatter import Scatter
 from kvtwist.core.cluster.cluster_version import SINCE
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Written
 from kvtwist.core.state.entries import command_in
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import ABORT, Commit, Resolve, Step
-from kvtwist.kv.sending.rounds import Round
-from kvtwist.kv.sending.scatter import Scatter
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.messenger import Messenger
 from kvtwist.node.transactions.participant import Participants

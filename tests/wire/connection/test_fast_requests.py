@@ -32,8 +32,8 @@ from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.timeouts import TICK_SECONDS, Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX
+from kvtwist.wire.write_batch import WriteBatch
 from tests.wire.boxes import request_box
 from tests.wire.connection.test_flow_control import Transport
 from tests.wire.loopback import Loopback, RawPeer, cut_at

@@ -47,9 +47,9 @@ from kvtwist.wire.codecs.error_codec import read_error
 from kvtwist.wire.commands import CompareAndSet, Get, Ping, Put
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
-from kvtwist.wire.connection.run_queue import SLICE_SECONDS, RunQueue
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX
+from kvtwist.wire.overload.run_queue import SLICE_SECONDS, RunQueue
 from kvtwist.wire.rate_limited_log import INTERVAL_SECONDS, RateLimitedLog
 from tests.wire.boxes import answer_box, request_box
 

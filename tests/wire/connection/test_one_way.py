@@ -18,8 +18,8 @@ from kvtwist.wire.commands import Get, Ping, Put, RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection, Responders, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import Handshake
+from kvtwist.wire.write_batch import WriteBatch
 from tests.wire.connection.test_connection import complaints
 from tests.wire.connection.test_flow_control import (
     MIB,

@@ -26,8 +26,8 @@ from kvtwist.wire.commands import CompareAndSet, Get, Ping, Put
 from kvtwist.wire.connection.connection import Arguments, Connection, PendingRequest, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.timeouts import TICK_SECONDS, Timeouts
-from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX
+from kvtwist.wire.write_batch import WriteBatch
 from tests.wire.boxes import request_box
 from tests.wire.connection.test_fast_requests import get, put
 from tests.wire.connection.test_flow_control import Transport

@@ -12,7 +12,7 @@ from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.commands import Put
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Connection
-from kvtwist.wire.connection.write_batch import WriteBatch
+from kvtwist.wire.write_batch import WriteBatch
 from tests.wire.connection.test_flow_control import SECONDS, FlowTestCase, Transport, boxes_in
 
 MIB = 1 << 20

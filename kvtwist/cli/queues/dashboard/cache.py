@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, Generic, TypeVar
 
-from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import KvtwistError
+from kvtwist.runtime.waiting import SingleFlight
 
 REFRESH_SECONDS: Final = 2.0
 """No read is repeated sooner. An error is kept for exactly this long."""

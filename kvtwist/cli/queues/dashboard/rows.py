@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-from kvtwist.recipes.queues.inspection import JobInfo
-from kvtwist.recipes.queues.managing.stats import CappedStats
-from kvtwist.recipes.queues.managing.workers import WorkerInfo
-from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
+from kvtwist.client.queues.inspection import JobInfo
+from kvtwist.client.queues.managing.stats import CappedStats
+from kvtwist.client.queues.managing.workers import WorkerInfo
+from kvtwist.client.queues.scheduling.listing import ScheduleInfo
 from kvtwist.web.posts import shown
 
 UNCLAIMED_SECONDS: Final = 2.0

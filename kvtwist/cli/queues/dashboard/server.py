@@ -23,16 +23,16 @@ from kvtwist.cli.queues.dashboard.rows import (
 from kvtwist.cli.queues.listing import Index, read_index
 from kvtwist.cli.queues.names import queue_of
 from kvtwist.client import Client
-from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.client.queues.inspection import QUEUES_AT_ONCE, STATES, JobState
+from kvtwist.client.queues.managing.stats import capped_stats
+from kvtwist.client.queues.managing.workers import list_workers
+from kvtwist.client.queues.model.layout import Layout
+from kvtwist.client.queues.model.policy import Policy
+from kvtwist.client.queues.queue import Queue
+from kvtwist.client.queues.scheduling.listing import list_schedules
+from kvtwist.client.queues.source import source_of
 from kvtwist.errors import ConfigurationError, KvtwistError
-from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, STATES, JobState
-from kvtwist.recipes.queues.managing.stats import capped_stats
-from kvtwist.recipes.queues.managing.workers import list_workers
-from kvtwist.recipes.queues.model.layout import Layout
-from kvtwist.recipes.queues.model.policy import Policy
-from kvtwist.recipes.queues.queue import Queue
-from kvtwist.recipes.queues.scheduling.listing import list_schedules
-from kvtwist.recipes.queues.source import source_of
+from kvtwist.runtime.semaphore import Semaphore
 from kvtwist.web.page import queue_page
 from kvtwist.web.posts import PostResource, json_answer, shown
 from kvtwist.web.server import GetResource, Paths, html

@@ -47,7 +47,7 @@ from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.link.link import Link
 
 PULSE_SECONDS: Final = 0.195
 """The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little

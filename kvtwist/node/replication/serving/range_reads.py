@@ -13,7 +13,6 @@ from typing import Any, NamedTuple, TypeAlias
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.range_changes import in_doubt, is_due
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, ScanRange
@@ -21,6 +20,7 @@ from kvtwist.errors import KvtwistError, NotLeader
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE, PageReceiver
 from kvtwist.node.replication.serving.partition import Partition
+from kvtwist.runtime.gather import all_of
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.states import items_end, scan_end, scan_group
 from kvtwist.storage.store import Store

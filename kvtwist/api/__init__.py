@@ -1,1 +1,0 @@
-"""What the client's methods take and return. `kvtwist.client` exports it."""

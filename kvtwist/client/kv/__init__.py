@@ -1,0 +1,1 @@
+"""Keys and ranges: scans, watches, transactions and updates. Begin with `kvtwist.client.kv.kv`."""

@@ -1,0 +1,160 @@
+"""The writes that end an attempt: they remove a job, put it back, or make it a dead letter.
+
+Each is conditional on the job's fence, which holds until somebody claims the job again. A job is
+claimed only while it exists, and ``done`` deletes it. So of all attempts, only one commits its
+operations, and each of these writes can be repeated until the cluster answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import count
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.client.operations import Condition, Delete, Get, Operation, Put
+from kvtwist.client.queues.claiming.claims import Claim
+from kvtwist.client.queues.enqueue import Commit
+from kvtwist.client.queues.model.failures import STORE_TROUBLE
+from kvtwist.client.queues.model.layout import JOB, NOTE, Layout, id_of
+from kvtwist.client.queues.model.lifecycle import Move
+from kvtwist.client.queues.model.notes import LOST, read_note
+from kvtwist.client.queues.source import Source
+from kvtwist.client.recipes.outages import (
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    pause_up_to,
+)
+from kvtwist.client.recipes.renewal import GIVEN_BACK
+from kvtwist.core.backoff import backoff
+from kvtwist.errors import ConditionsFailed, DiskFull, OutcomeUnknown
+
+WRITE_SECONDS: Final = 60.0
+"""The timeout of each try, or less under a limit. Within one try the client learns its outcome."""
+OVERTIME_SECONDS: Final = 0.25
+"""A write is cancelled so long after its limit. The request's own error, which says more, usually
+comes first."""
+
+
+class Removal(NamedTuple):
+    """What commits together with the removal of a job."""
+
+    operations: Sequence[Operation] = ()
+    when: Sequence[Condition] = ()
+    result: Put | None = None
+
+
+@dataclass(slots=True)
+class JobWrites:
+    """Sends those writes for one attempt.
+
+    :ivar layout: the queue, or its dead letters once the job has been found there.
+    :ivar unanswered: the number of writes whose outcome is unknown.
+    """
+
+    source: Source
+    layout: Layout
+    place: bytes
+    claim: Claim
+    unanswered: int = 0
+    has_progress: bool = False
+
+    def progress_cleanup(self) -> list[Delete]:
+        return [Delete(self.layout.progress(id_of(self.place)))] if self.has_progress else []
+
+    def send(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:
+        """Repeat *write* during an outage, and return the results of its operations.
+
+        :raises LockLost: when the job was claimed again or cancelled, and nothing was written.
+        """
+
+        def late(result: Any, _: float) -> Any:
+            if not isinstance(result, Failure):  # only the queue's index was still being written
+                return result
+            self.unanswered += 1
+            raise self._unknown(f"no answer within {limit_seconds:g} s")
+
+        kv = self.source.kv
+        sending = Deferred.fromCoroutine(self._repeat(write, kv.seconds() + limit_seconds))
+        if limit_seconds < inf:
+            sending.addTimeout(limit_seconds + OVERTIME_SECONDS, kv.reactor, late)
+        return sending
+
+    async def _repeat(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
+        kv, claim = self.source.kv, self.claim
+        fenced: ConditionsFailed | None = None
+        for tries in count():
+            try:
+                if fenced is not None and not await self._find_in_dead_letters():
+                    break
+                fenced = None
+                return await self._commit(write, end_seconds)
+            except ConditionsFailed as error:
+                if error.failures[0].key != claim.fence.key:
+                    raise
+                fenced = error
+            except STORE_TROUBLE as error:
+                self.unanswered += isinstance(error, OutcomeUnknown)
+                seconds = backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX)
+                has_time = kv.seconds() + seconds < end_seconds
+                if not (has_time and kv.links.may_recover(inf)):
+                    if self.unanswered:
+                        raise self._unknown(error) from error
+                    raise
+                if isinstance(error, DiskFull) and not tries:
+                    kv.links.log.report(self._what, f"waits for disk space: {error}")
+                await pause_up_to(kv, seconds)
+        assert fenced is not None
+        loss = claim.overtaken(fenced)
+        if self.unanswered and not fenced.version:
+            raise OutcomeUnknown(f"{self._what} has left, perhaps by a call whose answer was lost")
+        raise loss
+
+    async def _commit(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
+        source, kv = self.source, self.source.kv
+        operations, when, result = write if isinstance(write, Removal) else Removal()
+        if isinstance(write, Move):
+            own, cleanup = await self._moving(write), []
+        else:
+            own = [*self.layout.remove(self.place), *([result] if result else [])]
+            cleanup = self.layout.cleanup(self.place, keeps_result=result is not None)
+        cleanup += self.progress_cleanup()
+        seconds = min(max(WRITE_SECONDS, kv.timeout_seconds), end_seconds - kv.seconds())
+        kv = kv.with_timeout(seconds)
+        conditions = [self.claim.fence, *when]
+        commit = Commit(kv, source.root, operations, conditions, own=own, cleanup=cleanup)
+        return await commit.send("transaction" if operations or when else "batch")
+
+    async def _moving(self, move: Move) -> list[Put | Delete]:
+        source, place, seconds = self.source, self.place, move.pause_seconds
+        if move.is_dead:
+            return self.layout.bury(place, move.note)
+        await source.read_clock(seconds > 0)
+        later = source.new_place(id_of(place), seconds)
+        return self.layout.move(place, source.layout, later, move.note, seconds)
+
+    async def _find_in_dead_letters(self) -> bool:
+        """Whether another worker has taken this attempt for a crash, and made the job a dead
+        letter. Further writes then go there."""
+        dead, claim = self.layout.dead, self.claim
+        if self.layout == dead:
+            return False
+        key, kv = dead.key(self.place, JOB), self.source.kv
+        job, record = await kv.batch(Get(key), Get(dead.key(self.place, NOTE)))
+        note = read_note(record.value if record else b"")
+        if job is None or job.value != b"0" or (note.worker, note.error) != (claim.worker, LOST):
+            return False
+        claim.stop(claim.tell() or GIVEN_BACK)
+        self.layout, claim.fence = dead, Condition(key, job.version)
+        return True
+
+    def _unknown(self, reason: object) -> OutcomeUnknown:
+        return OutcomeUnknown(f"{self._what} may or may not have left: {reason}")
+
+    @property
+    def _what(self) -> str:
+        return self.source.name_job(self.place)

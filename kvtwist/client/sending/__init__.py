@@ -1,0 +1,1 @@
+"""Gets one request to its leader and the answer back: retries, sessions and congestion control."""

@@ -1,1 +1,0 @@
-"""Primitives for concurrent work on a reactor, which clients, proxies and nodes share."""

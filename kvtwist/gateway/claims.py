@@ -1,0 +1,110 @@
+"""Lets gateways take turns at a hot key.
+
+Of two rounds that have read the same key, the first to commit wins, and that is nearly always the
+smaller one. So one busy client could starve hundreds at another gateway. Therefore, while a key has
+*rivals*, a larger round *claims* it in ``kvtwist/claim``, and deletes the claim with its commit.
+The other gateways' rounds give way.
+
+A claim is only advice: safety rests on the conditions of each commit. So it does no harm that a
+later claim replaces it. ::
+
+    claim = gateway (8 bytes)  end, in Unix ms (8)  CRC-32 of each key (4 each)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from struct import Struct
+from typing import Any, Final
+from zlib import crc32
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
+from kvtwist.gateway.engines import CLAIM, Entry, NewEntry, Transaction
+from kvtwist.gateway.engines.grouping import GroupedEngine, IsLate
+
+CLAIM_MS: Final = 1000
+POLL_SECONDS: Final = 0.01
+RIVAL_SECONDS: Final = 2.0
+"""A key has rivals for so long after a sign of them."""
+BUSY_ROUNDS: Final = 4
+BUSY_SECONDS: Final = 0.5
+LOOK_SECONDS: Final = 0.05
+"""A blind put never loses, so it would notice no rival. Hence a gateway looks for a claim so often
+while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
+
+_HEAD: Final = Struct(">QQ")
+
+
+class Claims:
+    """:param now_ms: the wall clock.
+    :param draw: from 0 to 1, and another at each gateway.
+    """
+
+    def __init__(
+        self, reactor: Any, engine: GroupedEngine, now_ms: Callable[[], int], draw: float
+    ) -> None:
+        self._reactor = reactor
+        self._engine = engine
+        self._now_ms = now_ms
+        self._me = int(draw * 2**53)
+        self._counts: dict[bytes, int] = {}
+        self._busy: set[bytes] = set()
+        self._counted_since = self._looked_at = 0.0
+        self._rivals_until: dict[bytes, float] = {}
+
+    def note_rivals(self, keys: Sequence[bytes]) -> None:
+        self._rivals_until |= dict.fromkeys(keys, self._reactor.seconds() + RIVAL_SECONDS)
+
+    def has_rivals(self, keys: Sequence[bytes]) -> bool:
+        if (now := self._reactor.seconds()) > self._counted_since + BUSY_SECONDS:
+            self._counts, self._counted_since = {}, now
+            self._rivals_until = {k: end for k, end in self._rivals_until.items() if end > now}
+        return not self._rivals_until.keys().isdisjoint(keys)
+
+    def look_out(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+        """For a round without rivals, which does not wait for it."""
+        for key in keys:
+            count = self._counts[key] = self._counts.get(key, 0) + 1
+            if count >= BUSY_ROUNDS:
+                self._busy.add(key)
+        if self._busy and (now := self._reactor.seconds()) >= self._looked_at + LOOK_SECONDS:
+            busy, self._busy, self._looked_at = self._busy, set(), now
+            Deferred.fromCoroutine(self._look(busy, is_late))
+
+    async def _look(self, keys: Iterable[bytes], is_late: IsLate) -> None:
+        with suppress(KvtwistError):
+            (entry,) = await self._engine.read([CLAIM], True, is_late)
+            self.note_rivals(self._claimed(entry, keys))
+
+    async def give_way(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+        """Wait for the end of another gateway's claim to one of *keys*, not for the next one."""
+        (first,) = (entry,) = await self._engine.read([CLAIM], is_late=is_late)
+        while entry == first and self._claimed(entry, keys):
+            self.note_rivals(keys)
+            await deferLater(self._reactor, POLL_SECONDS)
+            (entry,) = await self._engine.read([CLAIM], is_late=is_late)
+
+    def _claimed(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the *keys* that another gateway claims in *entry*."""
+        claim = entry.data if entry else b""
+        gateway, end_ms = _HEAD.unpack_from(claim.ljust(_HEAD.size, b"\0"))
+        if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * CLAIM_MS:
+            return []  # a clock may be far ahead
+        hashes = {claim[at : at + 4] for at in range(_HEAD.size, len(claim), 4)}
+        return [key for key in keys if _hash(key) in hashes]
+
+    async def claim(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+        """:raises NotDone: when the engine fails."""
+        data = _HEAD.pack(self._me, self._now_ms() + CLAIM_MS) + b"".join(map(_hash, keys))
+        try:
+            await self._engine.write(Transaction({}, {CLAIM: NewEntry(data)}), is_late, True)
+        except OutcomeUnknown as error:  # the clients' own writes have not begun
+            raise EngineUnavailable(f"{self._engine.name} confirms no write") from error
+
+
+def _hash(key: bytes) -> bytes:
+    return crc32(key).to_bytes(4)

@@ -1,0 +1,116 @@
+"""What a gateway does with its engine once a second, without a client: it checks that writes work,
+deletes what has expired, and counts the keys."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+
+from kvtwist.errors import KvtwistError
+from kvtwist.gateway.engines.grouping import GroupedEngine
+from kvtwist.gateway.records import ExternalRecords
+
+CHECK_SECONDS: Final = 1.0
+SILENT_SECONDS: Final = 3.0
+"""An engine that does not answer for so long does not work."""
+COUNT_PART: Final = 0.01
+"""To count the keys may take this part of the time."""
+SWEEP_FAILURES_MIN: Final = 3
+"""So many without a success are reported. Those during an outage of the engine do not count."""
+
+_log = Logger(namespace="kvtwist.node")
+
+
+class Upkeep:
+    """:param name: of this node.
+
+    :ivar trouble: why the engine takes no writes; empty if it does.
+    :ivar sweep_trouble: why expired keys stay, although it does; or empty.
+    :ivar key_count: the number of keys when they were counted last.
+    """
+
+    def __init__(
+        self, reactor: Any, name: str, engine: GroupedEngine, records: ExternalRecords
+    ) -> None:
+        self._reactor = reactor
+        self._engine = engine
+        self._records = records
+        self._loops = [*map(LoopingCall, (self._check, self._count, self._sweep))]
+        self._is_running = self._has_logged_bug = self._is_count_stale = False
+        self._next_count_seconds = 0.0
+        self._sweep_failures = 0
+        self.trouble = self._untried = f"{name} has not written to {engine.name} yet"
+        self.sweep_trouble = ""
+        self.key_count = 0
+
+    def start(self) -> None:
+        self._is_running = True
+        for loop in self._loops:
+            loop.clock = self._reactor
+            loop.start(CHECK_SECONDS)
+
+    def stop(self) -> None:
+        self._is_running = False
+        for loop in self._loops:
+            if loop.running:
+                loop.stop()
+
+    async def _check(self) -> None:
+        writing = Deferred.fromCoroutine(self._engine.heartbeat())
+        try:
+            await writing.addTimeout(SILENT_SECONDS, self._reactor)
+            trouble = ""
+        except TimeoutError:
+            trouble = f"{self._engine.name} confirms no write"
+        except KvtwistError as error:
+            trouble = str(error)
+        had_trouble = self.trouble not in ("", self._untried)
+        if trouble and not had_trouble and self._is_running:
+            _log.warn("{trouble}", trouble=trouble)
+        elif had_trouble and not trouble:
+            _log.info("{engine} works again", engine=self._engine.name)
+        self.trouble = trouble
+        self._records.expired.takes_writes = not trouble
+
+    async def _sweep(self) -> None:
+        try:
+            has_more = True
+            while self._is_running and has_more:
+                has_more = await self._engine.sweep()
+                if self.sweep_trouble:
+                    _log.info("expired keys are deleted again")
+                self._sweep_failures, self.sweep_trouble = 0, ""
+        except Exception as error:  # a bug must not end the sweeps, or go unnoticed
+            if not isinstance(error, KvtwistError) and not self._has_logged_bug:
+                self._has_logged_bug = True
+                _log.failure("a bug: a sweep has failed")
+            self._sweep_failures += not self.trouble
+            if self._sweep_failures >= SWEEP_FAILURES_MIN and self._is_running:
+                trouble = (
+                    f"expired keys are not deleted, so watchers wait for their expiry: {error}"
+                )
+                if not self.sweep_trouble:
+                    _log.warn("{trouble}", trouble=trouble)
+                self.sweep_trouble = trouble
+
+    async def _count(self) -> None:
+        began = self._reactor.seconds()
+        if began >= self._next_count_seconds:
+            try:
+                self.key_count = await self._records.count()
+            except KvtwistError as error:
+                if self._is_running and not (self.trouble or self._is_count_stale):
+                    self._is_count_stale = True
+                    _log.warn(
+                        "the number of keys is unknown, and status shows the last count: {error}",
+                        error=error,
+                    )
+            else:
+                if self._is_count_stale:
+                    _log.info("the keys are counted again")
+                self._is_count_stale = False
+            now = self._reactor.seconds()
+            self._next_count_seconds = now + (now - began) / COUNT_PART

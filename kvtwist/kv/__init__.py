@@ -1,1 +1,0 @@
-"""The machinery under the client and its recipes. Begin with `kvtwist.kv.kv`."""

@@ -1,1 +1,0 @@
-"""Gets a request to the right node and its answer back: links, leaders, sessions, retries."""

@@ -1,1 +1,0 @@
-"""The keys of some ranges at one moment. Begin with `kvtwist.kv.snapshots.copy`."""

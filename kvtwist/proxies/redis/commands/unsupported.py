@@ -1,0 +1,69 @@
+"""The refusal of a command that Redis has and the proxy lacks, and its name for the log.
+
+The log gets only names from `_NAMES`. Any other word in the place of a command may be a value or a
+password, and a client could send new ones without end.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvtwist.proxies.redis.resp import Error, text_of
+
+_NAMES: Final = frozenset(
+    b"""
+    ACL ASKING AUTH BGREWRITEAOF BGSAVE BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS BLMOVE BLMPOP
+    BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN CLIENT CLUSTER COMMAND CONFIG DBSIZE DEBUG DELEX
+    DIGEST DISCARD DUMP EVAL EVAL_RO EVALSHA EVALSHA_RO EXEC FAILOVER FCALL FCALL_RO FLUSHALL
+    FLUSHDB FUNCTION GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER
+    GEORADIUSBYMEMBER_RO GEOSEARCH GEOSEARCHSTORE GETBIT HDEL HELLO HEXISTS HEXPIRE HEXPIREAT
+    HEXPIRETIME HGET HGETALL HGETDEL HGETEX HINCRBY HINCRBYFLOAT HKEYS HLEN HMGET HMSET HPERSIST
+    HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HRANDFIELD HSCAN HSET HSETEX HSETNX HSTRLEN HTTL HVALS
+    INFO KEYS LASTSAVE LATENCY LINDEX LINSERT LLEN LMOVE LMPOP LOLWUT LPOP LPOS LPUSH LPUSHX LRANGE
+    LREM LSET LTRIM MEMORY MIGRATE MODULE MONITOR MSETEX MULTI OBJECT PFADD PFCOUNT PFDEBUG PFMERGE
+    PFSELFTEST PSUBSCRIBE PSYNC PUBLISH PUBSUB PUNSUBSCRIBE QUIT RANDOMKEY READONLY READWRITE
+    REPLCONF REPLICAOF RESET RESTORE RESTORE-ASKING ROLE RPOP RPOPLPUSH RPUSH RPUSHX SADD SAVE SCAN
+    SCARD SCRIPT SDIFF SDIFFSTORE SELECT SENTINEL SETBIT SHUTDOWN SINTER SINTERCARD SINTERSTORE
+    SISMEMBER SLAVEOF SLOWLOG SMEMBERS SMISMEMBER SMOVE SORT SORT_RO SPOP SPUBLISH SRANDMEMBER SREM
+    SSCAN SSUBSCRIBE SUBSCRIBE SUNION SUNIONSTORE SUNSUBSCRIBE SWAPDB SYNC UNSUBSCRIBE UNWATCH WAIT
+    WAITAOF WATCH XACK XADD XAUTOCLAIM XCLAIM XDEL XGROUP XINFO XLEN XPENDING XRANGE XREAD
+    XREADGROUP XREVRANGE XSETID XTRIM ZADD ZCARD ZCOUNT ZDIFF ZDIFFSTORE ZINCRBY ZINTER ZINTERCARD
+    ZINTERSTORE ZLEXCOUNT ZMPOP ZMSCORE ZPOPMAX ZPOPMIN ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE
+    ZRANGESTORE ZRANK ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREVRANGE ZREVRANGEBYLEX
+    ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
+
+    CLIENT|CACHING CLIENT|GETREDIR CLIENT|KILL CLIENT|LIST CLIENT|MAINT_NOTIFICATIONS
+    CLIENT|NO-EVICT CLIENT|NO-TOUCH CLIENT|PAUSE CLIENT|REPLY CLIENT|TRACKING CLIENT|TRACKINGINFO
+    CLIENT|UNBLOCK CLIENT|UNPAUSE COMMAND|DOCS COMMAND|GETKEYS COMMAND|GETKEYSANDFLAGS COMMAND|INFO
+    CONFIG|RESETSTAT CONFIG|REWRITE CONFIG|SET SCRIPT|DEBUG SCRIPT|KILL
+    """.split()
+)
+"""Redis' commands without those of `kvtwist.proxies.redis.commands.table`, which run anywhere, and
+the missing subcommands."""
+_NAME_BYTES_MAX: Final = 64
+
+
+class Unsupported(Error):
+    """:param words: the command, and perhaps its subcommand.
+    :param where: the context in which it is refused, such as MULTI; empty for all contexts.
+
+    :ivar name: for the log. It is one of a fixed set, whatever the *words* are.
+    """
+
+    def __init__(self, text: str, *words: bytes, where: str = "") -> None:
+        super().__init__(text)
+        known = [word[:_NAME_BYTES_MAX].upper() for word in words]
+        while known and b"|".join(known) not in _NAMES:
+            known.pop()
+        if len(known) < len(words):
+            known.append(b"<other>")
+        self.name = f"{b' '.join(known).decode()} {where}".rstrip()
+
+
+def unknown_subcommand(command: str, action: bytes, known: str) -> Unsupported:
+    return Unsupported(
+        f"ERR unknown subcommand or wrong arguments for '{command} {text_of(action[:64])}': "
+        f"kvtwist has {command} {known}",
+        command.encode(),
+        action,
+    )

@@ -1,0 +1,1 @@
+"""What all programs need of their process and reactor: concurrency, clocks, forks and imports."""

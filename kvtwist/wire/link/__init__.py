@@ -1,0 +1,1 @@
+"""Keeps a connection to a peer open: dialling, pings and tunnels."""

@@ -1,0 +1,1 @@
+"""Sockets for any protocol: DNS, endpoints, listening ports and TLS."""

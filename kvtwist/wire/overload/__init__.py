@@ -1,0 +1,1 @@
+"""Admission control: how much work a node begins for its clients."""

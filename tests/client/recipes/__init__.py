@@ -1,0 +1,1 @@
+"""Tests of `kvtwist.client.recipes`. Those of locks are in `tests.client`."""

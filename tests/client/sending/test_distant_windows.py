@@ -1,0 +1,66 @@
+"""A client with a short timeout must not take the distance to its nodes for an overload."""
+
+from kvtwist.client.sending.window import READS, START_MIN
+from tests.client.sending.test_overload import LoadCase, Outcomes
+
+TIMEOUT_SECONDS = 1.0
+
+
+class DistantWindowTests(LoadCase):
+    def connect(self, round_trip_seconds):
+        self.move_away(round_trip_seconds / 2)
+        self.client = self.cluster.client(timeout_seconds=TIMEOUT_SECONDS)
+
+    def get(self):
+        return self.client.get("key")
+
+    def get_many(self):
+        return self.client.get_many(["a", "b", "c", "d"])
+
+    def window(self):
+        runner = self.client._kv.runner
+        return runner.windows.by_kind[READS][runner.leaders.locate(b"key").number]
+
+    def repeat(self, call, seconds, count=1, pause_seconds=0.05):
+        outcomes = Outcomes(self.clock)
+        for _ in range(round(seconds / pause_seconds)):
+            for _ in range(count):
+                outcomes.add(call())
+            self.cluster.run(pause_seconds)
+        return outcomes
+
+    def assert_served_soon(self, call, **rate):
+        self.repeat(call, 5, **rate)
+        outcomes = self.repeat(call, 10, **rate)
+        self.cluster.run(TIMEOUT_SECONDS)
+        self.assertEqual([*outcomes.counts], ["done"], outcomes.errors[:1])
+
+    def test_steady_gets(self):
+        self.connect(0.3)
+        self.assert_served_soon(self.get)
+
+    def test_steady_bulk_reads(self):
+        self.connect(0.3)
+        self.assert_served_soon(self.get_many)
+
+    def test_calls_queue_up_before_the_first_answer(self):
+        """Each place would go to the oldest call, which has less than a round trip left."""
+        self.connect(0.4)
+        self.assert_served_soon(self.get_many)
+
+    def test_a_full_window_grows_without_waiters(self):
+        self.connect(0.3)
+        self.repeat(self.get, 5, pause_seconds=0.5)
+        self.window().limit = START_MIN
+        self.repeat(self.get, 5, count=START_MIN, pause_seconds=0.5)
+        self.assertGreater(self.window().limit, START_MIN)
+        self.assertLessEqual(self.window().limit, 2 * START_MIN)
+
+    def test_the_same_latency_at_a_near_node_shrinks_the_window(self):
+        """The link has measured a short round trip, so the rest counts as queueing."""
+        self.connect(0.3)
+        self.repeat(self.get, 5, pause_seconds=0.5)
+        for route in self.client._kv.links.all():
+            self.patch(route.link, "idle_round_trip", lambda: 0.001)
+        self.repeat(self.get, 10)
+        self.assertEqual(self.window().limit, START_MIN)

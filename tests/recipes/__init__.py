@@ -1,1 +1,0 @@
-"""Tests of `kvtwist.recipes`. Those of locks are in `tests.client`."""
