@@ -106,7 +106,7 @@ def last_cluster_version() -> str:
     return str(number)
 
 
-class UpgradeTests(SynchronousTestCase):
+class UpgradeCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.processes = Processes()
         self.addCleanup(self.processes.close)
@@ -143,6 +143,8 @@ class UpgradeTests(SynchronousTestCase):
             self.assertLess(time.monotonic(), end, "the cluster version does not rise")
             time.sleep(1)
 
+
+class UpgradeTests(UpgradeCase):
     @contextmanager
     def working(self, banks: Banks) -> Iterator[tuple[Program, History]]:
         """No request fails meanwhile: none of today's clients, and none of a program with the old
