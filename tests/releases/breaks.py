@@ -1,7 +1,7 @@
 """What worked in the last release as its user docs show, and deliberately does not work today.
 
-The tests check that each entry really is broken, and that "Before you upgrade" of the changelog's
-head version names it. Empty both lists when you pin a release.
+The tests check that each entry really is broken, and that the upgrade steps of the changelog's
+head version name it. Empty both lists when you pin a release.
 """
 
 import re
@@ -26,12 +26,12 @@ def complaints(broken, listed, steps=None):
     :param steps: the upgrade steps, which need the last word of each break.
     """
     if steps is None:
-        steps = changelog()[__version__].partition("### Before you upgrade\n")[2].split("\n### ")[0]
+        steps = changelog()[__version__].partition("\n### New\n")[0]
     found = [f"{each}: is broken, but not in breaks.py" for each in sorted({*broken} - {*listed})]
     for each in listed:
         word = re.findall(r"[\w-]+(?:\.(?:md|py|tac|ini)$)?", each)[-1]
         if each not in broken:
             found.append(f"{each}: is in breaks.py, but not broken")
         elif not re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", steps):
-            found.append(f'{each}: "Before you upgrade" does not name {word}')
+            found.append(f'{each}: the changelog does not name {word}')
     return found
