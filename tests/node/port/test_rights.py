@@ -1,4 +1,4 @@
-"""Every command, sent by every kind of caller: the table of `docs/operations/certificates.md`."""
+"""Every command, sent by every kind of caller: the table of `docs/operations/security.md`."""
 
 from __future__ import annotations
 
