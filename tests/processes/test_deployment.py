@@ -107,7 +107,7 @@ class PageTests(SynchronousTestCase):
         self.at_desk("ETCD=etcd1:2379\n" + block("guides/moving-in.md", "etcdctl"))
 
         self.restart()
-        self.at_desk(block("operations/systemd-special.md", "upgrade.sh"))  # it changes nothing
+        self.at_desk(block("operations/systemd.md", "upgrade.sh"))  # it changes nothing
         self.upgrade()
         self.follow("Add a node")
         before = self.assert_serves("kv4", ALL)

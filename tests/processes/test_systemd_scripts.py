@@ -479,5 +479,5 @@ class PythonTests(ScriptTestCase):
     def test_the_procedure_of_the_manual(self):
         self.on("kv1", OTHER_PYTHON)
         before = self.pid("kv1")
-        self.at_desk(f"rm {NEW}\n" + block("operations/systemd-special.md", "upgrade.sh"))
+        self.at_desk(f"rm {NEW}\n" + block("operations/systemd.md", "upgrade.sh"))
         self.assertNotIn(self.pid("kv1"), (before, ""))

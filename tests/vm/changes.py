@@ -31,7 +31,7 @@ CONCERNS = {
         *_ALL,
         "contrib/systemd/*.*",
         "docs/operations/backup.md",
-        "docs/operations/systemd*.md",
+        "docs/operations/systemd.md",
         "docs/operations/upgrades.md",
         "tests/vm/guest/shop/*.py",
         "tests/vm/guest/start-hosts",

@@ -193,8 +193,7 @@ class Systemd(Part):
         self.assertIn("ReadWritePaths=", self.on("kv3", "journalctl -u kvtwist -n 10"))
         self.on(
             "kv3",
-            block("operations/systemd-special.md", "RequiresMountsFor")
-            + "systemctl restart kvtwist",
+            block("operations/systemd.md", "RequiresMountsFor") + "systemctl restart kvtwist",
         )
         self.wait_for_probes()
 
