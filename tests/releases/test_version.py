@@ -23,12 +23,12 @@ class VersionTests(SynchronousTestCase):
                 re.findall(r"(?m)^### (.*)", text)[:1], ["Before you upgrade"], version
             )
 
-    def test_the_manual_has_each_commit(self):
+    def test_the_manual_has_the_commit_of_the_last_release(self):
         formats = (
             (REPOSITORY / "docs/operations/upgrades.md").read_text().partition("\n## Formats\n")[2]
         )
         rows = dict(re.findall(r"(?m)^\| (\d[\d.]+) \| (.*?) \|", formats))
-        self.assertEqual(rows, {**RELEASES, __version__: "the version of this manual"})
+        self.assertEqual(rows, {LAST: RELEASES[LAST], __version__: "the version of this manual"})
 
     def test_each_release_is_stored(self):
         for commit in RELEASES.values():
