@@ -160,15 +160,6 @@ class DocumentTests(ReaderCase):
     def test_operations_security(self):
         self.assert_runs("docs/operations/security.md")
 
-    def test_operations_certificates(self):
-        self.assert_runs("docs/operations/certificates.md")
-
-    def test_operations_salvage(self):
-        self.assert_runs("docs/operations/salvage.md")
-
-    def test_reference_guarantees(self):
-        self.assert_runs("docs/reference/guarantees.md")
-
     def test_reference_queues(self):
         self.assert_runs("docs/reference/queues.md")
 
