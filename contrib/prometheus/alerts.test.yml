@@ -341,7 +341,7 @@ tests:
             exp_annotations:
               summary: "a has diverged from other members."
               description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
-              runbook: "docs/operations/copies.md#a-node-was-rolled-back"
+              runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
       - {eval_time: 80s, alertname: NodeRolledBack}
       - eval_time: 95s
         alertname: NodeRolledBack
@@ -350,7 +350,7 @@ tests:
             exp_annotations:
               summary: "b has an old copy of its data, and cannot be rebuilt."
               description: "Each partition needs a majority without it. `kvcli status` says what is missing."
-              runbook: "docs/operations/copies.md#a-node-was-rolled-back"
+              runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
   - name: Transactions in doubt are one alert for each partition that they wait for, unless an election ends them.
     interval: 5s

@@ -22,7 +22,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has diverged from other members."
           description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
-          runbook: "docs/operations/copies.md#a-node-was-rolled-back"
+          runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
       # Several nodes can report one transaction, so the sum would be too high.
       - alert: TransactionsInDoubt
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has an old copy of its data, and cannot be rebuilt."
           description: "Each partition needs a majority without it. `kvcli status` says what is missing."
-          runbook: "docs/operations/copies.md#a-node-was-rolled-back"
+          runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
       - alert: NodeDown
         expr: up{job="kvtwist"} == 0 or kvtwist_ready == 0

@@ -135,7 +135,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         "",
         "The node's failure domain, such as its machine or rack. The replicas of a partition are "
-        "placed in different zones. [default: its previous zone; a new node is alone in its zone]",
+        "placed in different zones. [default: its previous zone; for a new node, its host]",
         check_zone,
     ],
     [
