@@ -309,8 +309,8 @@ class LogTests(WorkerCase):
 
     def test_the_log_file_and_metrics_of_the_guide(self):
         rotation = "\n    os.rename('worker.log', f'worker.log.{job.id}')"
-        self.write(block("guides/worker-setup.md", "WatchedFileHandler") + rotation)
-        self.write(block("guides/worker-setup.md", "MultiProcessCollector"), "exporter.py")
+        self.write(block("guides/workers.md", "WatchedFileHandler") + rotation)
+        self.write(block("guides/workers.md", "MultiProcessCollector"), "exporter.py")
         env = ("env", f"PROMETHEUS_MULTIPROC_DIR={self.home}")
         self.drain("app:send --pool=process --jobs-per-process=2", "abc", (*env, *KVCLI))
         logged = "".join(each.read_text() for each in self.home.glob("worker.log*"))
