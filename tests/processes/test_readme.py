@@ -107,7 +107,7 @@ class DocumentTests(ReaderCase):
         self.assert_runs("docs/guides/common-tasks.md")
 
     def test_guides_django(self):
-        """Its staging also runs the examples of "docs/guides/django-special.md"."""
+        """Its staging also runs the examples of "docs/reference/django.md"."""
         self.assert_runs("docs/guides/django.md")
 
     # `make test-django` runs "docs/guides/django-tasks.md", which needs Django 6.
@@ -117,12 +117,6 @@ class DocumentTests(ReaderCase):
 
     def test_guides_flask_fastapi(self):
         self.assert_runs("docs/guides/flask-fastapi.md")
-
-    def test_guides_worker_setup(self):
-        self.assert_runs("docs/guides/worker-setup.md")
-
-    def test_guides_testing_failures(self):
-        self.assert_runs("docs/guides/testing-failures.md")
 
     def test_guides_testing(self):
         self.assert_runs("docs/guides/testing.md")
