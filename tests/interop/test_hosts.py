@@ -1,6 +1,6 @@
 """A client that was used at import works in real application servers, through a reload and a stop.
 
-This is the table under "Application servers" in docs/guides/production.md.
+These are the "Application servers" of docs/guides/production.md.
 """
 
 import atexit
