@@ -231,7 +231,7 @@ class Queue(NamedQueue, HasTypedJobs):
         :param raise_errors: if true, the first exception of `handle` fails its job as usual, stops
             the worker, and is raised here. This is for tests.
         :param keep_context: if true, later jobs get the context variables that a plain handler
-            sets. See docs/guides/worker-setup.md#context-variables.
+            sets. See docs/reference/queues.md#context-variables.
         :param empty_context: if true, jobs get none of the caller's context variables.
         """
         options = checked_options(
