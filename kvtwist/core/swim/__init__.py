@@ -16,7 +16,8 @@ What comes out:
 
 1. Call `Swim.follow` first, and after each change of the map.
 2. Call `Swim.tick` every 50 ms. If ticks were missed, say how many. Do not make up for them.
-3. Call `Swim.heard` for each pulse and each Raft message. Pulses come at least every 0.2 s.
+3. Call `Swim.heard` for each node heartbeat and each Raft message. Node heartbeats come at least
+   every 0.2 s.
 4. Check that a message is from its sender, by name and identity, before `Swim.receive`.
 5. After each of these calls, take the messages and send them, and take the changes. A message that
    cannot be sent may be dropped.

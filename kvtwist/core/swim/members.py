@@ -16,7 +16,7 @@ from kvtwist.core.swim.rumours import RumourQueue, first_incarnation, merge
 from kvtwist.core.swim.suspicion import suspicion_ticks
 
 SILENT_TICKS: Final = 10
-"""0.5 seconds: two pulses are missing then."""
+"""0.5 seconds: two node heartbeats are missing then."""
 
 
 @dataclass(slots=True, eq=False)
@@ -25,7 +25,7 @@ class _Member:
 
     :ivar rumour: the newest one about it.
     :ivar since_tick: since when it has been in its present state.
-    :ivar is_silent: whether its pulses have ended, and no message has come since then.
+    :ivar is_silent: whether its node heartbeats have ended, and no message has come since then.
     """
 
     rumour: Rumour
@@ -51,8 +51,8 @@ class Members:
     def __init__(self, me: str, start_count: int) -> None:
         self._me = me
         self._members: dict[str, _Member] = {}
-        self._pulses: OrderedDict[str, int] = OrderedDict()
-        """When the last pulse of each member has come. The latest one is at the end."""
+        self._node_heartbeats: OrderedDict[str, int] = OrderedDict()
+        """When the last node heartbeat of each member has come. The latest one is at the end."""
         self._suspects: dict[str, int] = {}
         """When the suspicion of each suspect has begun."""
         self.now_tick = 0
@@ -68,7 +68,7 @@ class Members:
         """The map has these members now."""
         for identity in self._members.keys() - {self._me, *identities}:
             del self._members[identity]
-            self._pulses.pop(identity, None)
+            self._node_heartbeats.pop(identity, None)
             self._suspects.pop(identity, None)
             self.news.discard(identity)
         for identity in identities:
@@ -105,33 +105,33 @@ class Members:
 
     # -- what this node hears ---------------------------------------------------------------------
 
-    def pulse(self, identity: str) -> None:
-        """A pulse of this member has come."""
-        self._pulses[identity] = self.now_tick
-        self._pulses.move_to_end(identity)
+    def node_heartbeat(self, identity: str) -> None:
+        """A node heartbeat of this member has come."""
+        self._node_heartbeats[identity] = self.now_tick
+        self._node_heartbeats.move_to_end(identity)
 
     def hears(self, identity: str) -> bool:
-        """Whether pulses of this member arrive."""
-        return identity in self._pulses
+        """Whether node heartbeats of this member arrive."""
+        return identity in self._node_heartbeats
 
     def silence(self, identity: str) -> None:
-        """The pulses of this member have ended."""
-        self._pulses.pop(identity, None)
+        """The node heartbeats of this member have ended."""
+        self._node_heartbeats.pop(identity, None)
         self._update(identity, self.rumour(identity), is_silent=True)
 
     def answer(self, identity: str) -> None:
-        """A pulse or a message of this member has come."""
+        """A node heartbeat or a message of this member has come."""
         if self._members[identity].is_silent:
             self._update(identity, self.rumour(identity), is_silent=False)
 
     def newly_silent(self) -> Iterator[str]:
-        """Yield the members whose pulses have ended now.
+        """Yield the members whose node heartbeats have ended now.
 
         Silence is counted in the ticks of this node. So a node that was frozen does not find the
         others silent (W7).
         """
-        while self._pulses:
-            identity, heard_tick = next(iter(self._pulses.items()))
+        while self._node_heartbeats:
+            identity, heard_tick = next(iter(self._node_heartbeats.items()))
             if self.now_tick - heard_tick < SILENT_TICKS:
                 return
             self.silence(identity)

@@ -95,7 +95,7 @@ class Swim:
         return self._members.liveness(identity)
 
     def hears(self, identity: str) -> bool:
-        """Whether pulses of a member arrive."""
+        """Whether node heartbeats of a member arrive."""
         return self._members.hears(identity)
 
     def is_alive(self, identity: str) -> bool:
@@ -134,9 +134,9 @@ class Swim:
         }
 
     def heard(self, identity: str) -> None:
-        """A pulse or a Raft message of a member has come."""
+        """A node heartbeat or a Raft message of a member has come."""
         if self._members.has_other(identity):
-            self._members.pulse(identity)
+            self._members.node_heartbeat(identity)
             self._alive(identity)
 
     def refused(self, identity: str) -> None:
@@ -146,7 +146,7 @@ class Swim:
             self._probe(identity)
 
     def tick(self, missed: int = 0) -> list[str]:
-        """50 milliseconds have passed. Return the members whose pulses have ended now.
+        """50 milliseconds have passed. Return the members whose node heartbeats have ended now.
 
         :param missed: how many more ticks should have come since the last one. If there are many,
             this one does not count. Answers have perhaps arrived, and nobody has read them yet

@@ -16,7 +16,7 @@ class MemberConnections:
     :ivar with_raft: those on which Raft messages have arrived.
     :ivar holders: the members that have replicas. Only they have long entries to send; any node can
         become a member without replicas.
-    :ivar announce_busy: tells the members that this node's pulses may be late.
+    :ivar announce_busy: tells the members that this node's heartbeats may be late.
     """
 
     names: dict[Connection, str] = field(default_factory=dict)

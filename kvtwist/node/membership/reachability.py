@@ -1,8 +1,8 @@
 """Finds out which members a node in memory cannot reach.
 
-Nodes with disks send each other pulses. `NodeLiveness` notices when these are missing. A node
-in memory only has its links. It looks at them every half second, and only two failed looks in a row
-count. So a connection that is replaced at once is no news.
+Nodes with disks send each other node heartbeats. `NodeLiveness` notices when these are missing. A
+node in memory only has its links. It looks at them every half second, and only two failed looks in
+a row count. So a connection that is replaced at once is no news.
 """
 
 from __future__ import annotations

@@ -174,7 +174,8 @@ class RaftMessages(amp.Command):
     * ``room`` (optional, in empty boxes): the bytes that the sender's disk has for new writes. 0
       means that its free space is under its reserve.
     * ``cleanup_room`` (optional, if ``room`` is 0): what it still has for locks and steps of jobs.
-    * ``busy`` (optional, in empty boxes): the sender handles a huge value, so pulses may be late.
+    * ``busy`` (optional, in empty boxes): the sender handles a huge value, so node heartbeats may
+      be late.
 
     If one byte is wrong, or the kind of one message is unknown, the receiver refuses all messages
     of the box. The connection stays open.

@@ -29,7 +29,8 @@ class SwimTestCase(SynchronousTestCase):
         return swim
 
     def pass_ticks(self, count: int, heard: str = "") -> list[tuple[str, Message]]:
-        """Return the messages of this time, in which pulses of the members in *heard* arrive."""
+        """Return the messages of this time, in which node heartbeats of the members in *heard*
+        arrive."""
         for _ in range(count):
             self.swim.tick()
             for identity in heard:
@@ -52,7 +53,7 @@ class ProbeTests(SwimTestCase):
     """Pings, and helpers."""
 
     def test_heard_members_are_not_probed(self) -> None:
-        """While pulses of all members arrive, there are no messages."""
+        """While node heartbeats of all members arrive, there are no messages."""
         self.assertEqual(self.pass_ticks(200, "bcd"), [])
 
     def test_steps(self) -> None:
@@ -86,7 +87,7 @@ class ProbeTests(SwimTestCase):
         self.assertFalse(self.swim.is_alive("d"))
 
     def test_returns(self) -> None:
-        """A silent member is alive as soon as a pulse or a message of it arrives."""
+        """A silent member is alive as soon as a node heartbeat or a message of it arrives."""
         for return_ in (lambda: self.swim.heard("d"), lambda: self.swim.receive("d", PING)):
             self.swim = self.started("abcd")
             self.pass_ticks(1, "bcd")

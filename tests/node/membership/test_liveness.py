@@ -190,7 +190,7 @@ class IdleTests(LivenessCase):
     size = 5
 
     def test_members_send_together(self) -> None:
-        """Idle members soon send their pulses together, even if they started at different
+        """Idle members soon send their node heartbeats together, even if they started at different
         moments. Each member sends all its pings and gossip at one other moment."""
         self.result(self.client.close())  # it sends pings, too
         for number in range(1, self.size + 1):

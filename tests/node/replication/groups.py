@@ -121,7 +121,7 @@ class Link:
 
 
 class FakeTransport:
-    """Sends no pulses: `kvtwist.node.replication.driving.multiraft.Transport`."""
+    """Sends no node heartbeats: `kvtwist.node.replication.driving.multiraft.Transport`."""
 
     has_unsent = False
 

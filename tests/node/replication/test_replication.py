@@ -428,7 +428,7 @@ class QuiescentTests(ReplicationCase):
 
     def test_a_leader_is_gone_and_its_node_is_alive(self) -> None:
         """A group has lost its leader, because that node has loaded its replicas again. The
-        pulses of the node do not count as the leader's, and the group elects a new one."""
+        node heartbeats of the node do not count as the leader's, and the group elects a new one."""
         leader = self.leader_of("k")
         replicas = self.partitions_of(leader).replicas
         replicas.restart([*replicas.all()])

@@ -382,20 +382,21 @@ class SilenceTests(TransportCase):
                 self.add_connection(name), {"cluster": CLUSTER, "messages": b"", "willing": willing}
             )
 
-    def test_pulses(self) -> None:
-        """A node whose groups are all quiescent sends five pulses a second."""
+    def test_node_heartbeats(self) -> None:
+        """A node whose groups are all quiescent sends five node heartbeats a second."""
         self.ticks(20)
         self.assertEqual([each["messages"] for each in self.control().told], [b""] * 5)
 
-    def test_pulses_of_a_busy_node(self) -> None:
-        """A node that misses ticks sends its pulses as often as other nodes."""
+    def test_heartbeats_of_a_busy_node(self) -> None:
+        """A node that misses ticks sends its node heartbeats as often as other nodes."""
         for _ in range(5):
             self.clock.advance(0.2)
             self.transport.tick()
         self.assertEqual(len(self.control().told), 5)
 
-    def test_pulses_leave_together(self) -> None:
-        """A pulse of one member makes this node send its own early, once, to all members."""
+    def test_node_heartbeats_leave_together(self) -> None:
+        """A node heartbeat of one member makes this node send its own early, once, to all
+        members."""
         self.ticks(1)
         self.hear("node-3")
         self.assertEqual(self.control().told, [])
@@ -405,14 +406,14 @@ class SilenceTests(TransportCase):
         self.ticks(3)
         self.assertEqual(len(self.control().told), 1)
 
-    def test_no_pulses_without_ticks(self) -> None:
-        """A node whose ticks have ended does not go on to send pulses with the others."""
+    def test_no_node_heartbeats_without_ticks(self) -> None:
+        """A node whose ticks have ended does not go on to send node heartbeats with the others."""
         self.clock.advance(1.0)
         self.hear("node-3")
         self.assertEqual(self.control().told, [])
 
-    def test_pulse_on_a_new_connection(self) -> None:
-        """A member gets a pulse as soon as it is connected."""
+    def test_node_heartbeat_on_a_new_connection(self) -> None:
+        """A member gets a node heartbeat as soon as it is connected."""
         self.peers.changed(self.control())
         self.assertEqual([each["messages"] for each in self.control().told], [b""])
 

@@ -25,7 +25,7 @@ class CellTests(SynchronousTestCase):
         self.passed("hung-reads", seconds=6)
 
     def test_a_starved_node_that_has_stepped_down_blocks_no_election(self):
-        """One follower misses the new term, and keeps getting that node's late pulses."""
+        """One follower misses the new term, and keeps getting that node's late node heartbeats."""
         moves = Cell(Plan("cpu-limit", "leader", "each", 50, 9.0, 0.88)).run().moves
         self.assertEqual([max(each) < 7 for each in moves.values()], [True] * 3, moves)
 

@@ -86,7 +86,7 @@ def run(seed: int) -> CheckedWorld:
     :raises Violation: when a rule is broken.
     """
     world = CheckedWorld(
-        members=2 + seed % 7, seed=seed, has_pulses=seed % 2 == 0, loss=(seed % 3) * 0.1
+        members=2 + seed % 7, seed=seed, has_node_heartbeats=seed % 2 == 0, loss=(seed % 3) * 0.1
     )
     seconds = world.random.choice(SECONDS_BETWEEN)
     for _ in range(FAULTS):

@@ -141,7 +141,7 @@ class ReturnTests(SynchronousTestCase):
     def test_two_islands(self) -> None:
         """W4: the network is cut until each half takes the other one for dead. After it has healed,
         all members find each other again (qubership-apihub #749)."""
-        world = World(10, seed=1, has_pulses=False)
+        world = World(10, seed=1, has_node_heartbeats=False)
         world.island = [f"m{number}" for number in range(5)]
         world.run(120)
         self.assertEqual(world.views("m0"), {State.ALIVE, State.DEAD})
@@ -151,7 +151,7 @@ class ReturnTests(SynchronousTestCase):
     def test_all_restart(self) -> None:
         """W3: all members restart at once, and are all alive again, although old messages say that
         they are dead (memberlist #311, #345)."""
-        world = World(5, seed=1, has_pulses=False)
+        world = World(5, seed=1, has_node_heartbeats=False)
         for machine in world.machines.values():
             world.start(machine)
             machine.inbox += [

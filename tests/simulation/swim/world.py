@@ -9,7 +9,7 @@ A member is one of these:
 * **frozen**: it does nothing. Its messages wait, and it reads them afterwards.
 * **down**: its messages are lost.
 
-Members that share a Raft group send each other pulses, as nodes do.
+Members that share a Raft group send each other node heartbeats, as nodes do.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ from random import Random
 from kvtwist.core.swim import Liveness, Message, State, Swim
 
 TICKS_PER_SECOND = 20
-PULSE_TICKS = 4
+NODE_HEARTBEAT_TICKS = 4
 PARTITIONS, REPLICAS = 256, 3
 
 
 class Machine:
     """A member and its machine.
 
-    :ivar inbox: messages to read, with their senders. ``None`` is a pulse.
-    :ivar peers: the members that it sends pulses to. A set would have another order in each run.
+    :ivar inbox: messages to read, with their senders. ``None`` is a node heartbeat.
+    :ivar peers: the members that it sends node heartbeats to. A set would have another order in
+        each run.
     """
 
     def __init__(self, identity: str) -> None:
@@ -45,12 +46,13 @@ class Machine:
 class World:
     """A cluster that has just started.
 
-    :param has_pulses: whether members of the same partition send each other pulses.
+    :param has_node_heartbeats: whether members of the same partition send each other node
+        heartbeats.
     :param loss: the share of messages that the network loses.
     :param pause_seconds: how long slow members are frozen on average.
 
     :ivar step_count: the ticks that have passed.
-    :ivar message_count: messages of gossip, without pulses.
+    :ivar message_count: messages of gossip, without node heartbeats.
     :ivar called_dead: for each member, those that take it for dead.
     :ivar changes: all changes that members have reported: when, who, and which.
     """
@@ -60,7 +62,7 @@ class World:
         members: int,
         seed: int,
         *,
-        has_pulses: bool = True,
+        has_node_heartbeats: bool = True,
         loss: float = 0.0,
         pause_seconds: float = 0.5,
     ) -> None:
@@ -72,13 +74,13 @@ class World:
         self.machines = {name: Machine(name) for name in (f"m{n}" for n in range(members))}
         self.called_dead: dict[str, set[str]] = {name: set() for name in self.machines}
         self.changes: list[tuple[int, str, Liveness]] = []
-        if has_pulses:
+        if has_node_heartbeats:
             self._connect()
         for machine in self.machines.values():
             self.start(machine)
 
     def _connect(self) -> None:
-        """Each partition is on random members, which send each other pulses."""
+        """Each partition is on random members, which send each other node heartbeats."""
         names = list(self.machines)
         for _ in range(PARTITIONS):
             group = self.random.sample(names, min(REPLICAS, len(names)))
@@ -145,7 +147,7 @@ class World:
                 swim.heard(sender)
             else:
                 self.receive(machine, sender, message)
-        if self.step_count % PULSE_TICKS == 0:
+        if self.step_count % NODE_HEARTBEAT_TICKS == 0:
             for peer in machine.peers:
                 self._send(name, peer, None)
         for to, message in swim.take_messages():

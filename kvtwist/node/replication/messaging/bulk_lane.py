@@ -29,9 +29,9 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 from kvtwist.wire.codecs.raft_codec import ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX, Item
 
 LARGE_BYTES: Final = 64 << 10
-"""Messages with more bytes of entries use the bulk link, so that no pulse waits for them. With a
-higher threshold, node heartbeats wait behind longer messages. With a lower threshold, ordinary
-appends queue behind large values and snapshots."""
+"""Messages with more bytes of entries use the bulk link, so that no node heartbeat waits for them.
+With a higher threshold, node heartbeats wait behind longer messages. With a lower threshold,
+ordinary appends queue behind large values and snapshots."""
 HUGE_BYTES: Final = 6 << 20
 """A larger append waits for a tick (rule 4), and marks the node as busy. With a higher threshold,
 encoding delays heartbeats without that grace. With a lower threshold, more appends are limited to

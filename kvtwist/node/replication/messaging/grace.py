@@ -1,12 +1,13 @@
-"""More time for late pulses during an overload, or while a huge value is replicated. Sans-I/O.
+"""More time for late node heartbeats during an overload, or while a huge value is replicated.
+Sans-I/O.
 
 A node copies, checksums and stores a value in steps that its reactor cannot interrupt. If it is
 short of CPU, one step can outlast an election timeout. The elections would hit all its partitions,
 and make clients send their values again. The first reactor iterations of an overload are as long.
 
-So such a node says in its pulses that it is *busy*. While any node is, a member whose pulse is
-late is *excused*: it counts as heard, for a limited time. That only delays elections and
-check-quorum, on which no read or write relies.
+So such a node says in its node heartbeats that it is *busy*. While any node is, a member whose node
+heartbeat is late is *excused*: it counts as heard, for a limited time. That only delays elections
+and check-quorum, on which no read or write relies.
 """
 
 from __future__ import annotations
@@ -51,6 +52,6 @@ class Grace:
     def is_busy(self) -> bool:
         return self.now < self._busy_until
 
-    def excuses(self, pulse_tick: int) -> bool:
-        late_ticks = self.now - pulse_tick
+    def excuses(self, node_heartbeat_tick: int) -> bool:
+        late_ticks = self.now - node_heartbeat_tick
         return self.now <= self._lasts_until and LATE_TICKS <= late_ticks <= EXCUSED_TICKS_MAX

@@ -3,12 +3,12 @@
 All messages of one turn for the same node go into one box, from all groups. That makes many groups
 cheap.
 
-Five times a second, this node sends an empty box to each member as a pulse. So a node that
+Five times a second, this node sends an empty box to each member as a node heartbeat. So a node that
 sends nothing is stopped, frozen or cut off, whatever its groups are doing. Quiescent groups rely on
 that: when the node of their leader is silent, they elect another leader.
 
-A node that gets a pulse sends its own at once, if half of its interval is over. So all members
-soon send at the same moment, and an idle node wakes up once for all of them.
+A node that gets a node heartbeat sends its own at once, if half of its interval is over. So all
+members soon send at the same moment, and an idle node wakes up once for all of them.
 
 A message is accepted only from the member that has the sending replica (R11). All others are
 dropped. Messages may get lost: a message that cannot be sent now is not kept. Only large appends
@@ -49,10 +49,10 @@ from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.link.link import Link
 
-PULSE_SECONDS: Final = 0.195
-"""The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little
-less than four ticks, because ticks are not exact. With a longer interval, one late heartbeat comes
-closer to an election timeout. A shorter interval wakes idle nodes more often."""
+NODE_HEARTBEAT_SECONDS: Final = 0.195
+"""The interval between node heartbeats. It is in seconds, because a busy node misses ticks. It is a
+little less than four ticks, because ticks are not exact. With a longer interval, one late heartbeat
+comes closer to an election timeout. A shorter interval wakes idle nodes more often."""
 NEWS_TICKS: Final = 20
 """So often does a node pass on the lineages that have changed. A shorter interval costs more
 messages. With a longer interval, the members' evidence of a rolled-back disk is older."""
@@ -83,7 +83,7 @@ class _Peer:
     small: list[tuple[int, Message]] = field(default_factory=list)
     lane: BulkLane = field(default_factory=BulkLane)
     failed_dials: int = 0
-    pulse_tick: int = 0
+    node_heartbeat_tick: int = 0
     connections: list[Connection] = field(default_factory=list)
     hosts: set[str] = field(default_factory=set)
 
@@ -96,9 +96,10 @@ class RaftTransport:
 
     :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
         it is stopping.
-    :ivar room_bytes: of this node's disk, for its pulses (`kvtwist.node.replication.room`).
+    :ivar room_bytes: of this node's disk, for its node heartbeats
+        (`kvtwist.node.replication.room`).
     :ivar cleanup_bytes: the same for cleanups.
-    :ivar on_room: called with the name and both rooms of a member, at each of its pulses.
+    :ivar on_room: called with the name and both rooms of a member, at each of its node heartbeats.
     :ivar on_excused: called at each tick with the name of a member that counts as heard
         (`kvtwist.node.replication.messaging.grace`).
     :ivar has_unsent: whether messages wait for `flush`.
@@ -129,7 +130,7 @@ class RaftTransport:
         self.connections = MemberConnections()
         self.connections.announce_busy = self._note_busy
         self._tick = 0
-        self._pulses_at, self._pulses_tick = seconds(), 0
+        self._node_heartbeats_at, self._node_heartbeats_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
         self._on_return: Callable[[str], None] = lambda name: None
         self._on_unwilling: Callable[[str], None] = lambda name: None
@@ -341,19 +342,19 @@ class RaftTransport:
         peer = self._peers[name]
         self._message_received(peer, arguments["willing"])
         if not arguments["messages"]:
-            self._pulse_received(peer, arguments)
+            self._node_heartbeat_received(peer, arguments)
         elif self.has_tried_all:  # otherwise the sender repeats them when this node is willing
             self._deliver(peer, name, arguments["messages"])
         return {}
 
-    def _pulse_received(self, peer: _Peer, arguments: Arguments) -> None:
-        peer.pulse_tick = self._grace.now
+    def _node_heartbeat_received(self, peer: _Peer, arguments: Arguments) -> None:
+        peer.node_heartbeat_tick = self._grace.now
         if arguments.get("busy"):
             self._grace.note_busy_member()
         self.on_room(peer.member.name, arguments.get("room"), arguments.get("cleanup_room"))
         # Send ours at the same moment, so that idle nodes wake up once. A smaller part of the
         # interval would cause extra heartbeats; with a larger part, fewer would coincide.
-        self._send_due_pulses(PULSE_SECONDS / 2)
+        self._send_due_node_heartbeats(NODE_HEARTBEAT_SECONDS / 2)
 
     def _deliver(self, peer: _Peer, name: str, payload: bytes) -> None:
         if len(payload) > HUGE_BYTES:
@@ -487,17 +488,17 @@ class RaftTransport:
     # -- signs of life --------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Send pulses, and notice members that have become silent."""
+        """Send node heartbeats, and notice members that have become silent."""
         self._tick += 1
         self._grace.tick(self._seconds())
         self._note_attempts()
-        self._send_due_pulses(PULSE_SECONDS)
+        self._send_due_node_heartbeats(NODE_HEARTBEAT_SECONDS)
         if self._tick % NEWS_TICKS == 0:
             self._send_news()
         if busy := [peer for peer in self._peers.values() if peer.lane.streams]:
             self._tick_lanes(busy)
         for name, peer in self._peers.items():
-            is_excused = self._grace.excuses(peer.pulse_tick)
+            is_excused = self._grace.excuses(peer.node_heartbeat_tick)
             if is_excused and self._liveness.is_alive(name) and self.has_link_to(name):
                 self._liveness.heard(name, None)
                 self.on_excused(name)
@@ -507,7 +508,7 @@ class RaftTransport:
         was_busy = self._grace.is_busy
         self._grace.note_busy()
         if not was_busy:
-            self.send_pulses()
+            self.send_node_heartbeats()
 
     def _tick_lanes(self, peers: list[_Peer]) -> None:
         """One of them may send a huge append. They take turns."""
@@ -518,19 +519,22 @@ class RaftTransport:
             self._send_bulk(peer)
             may_send_huge, peer.lane.may_send_huge = peer.lane.may_send_huge, False
 
-    def _send_due_pulses(self, after_seconds: float) -> None:
-        """Send a pulse to each member, if *after_seconds* have passed since the last ones.
+    def _send_due_node_heartbeats(self, after_seconds: float) -> None:
+        """Send a node heartbeat to each member, if *after_seconds* have passed since the last ones.
 
         There must have been a tick since then. A node without ticks cannot lead, so it must be
         silent.
         """
         now = self._seconds()
-        if now - self._pulses_at >= after_seconds and self._tick > self._pulses_tick:
-            self._pulses_at, self._pulses_tick = now, self._tick
-            self.send_pulses()
+        if (
+            now - self._node_heartbeats_at >= after_seconds
+            and self._tick > self._node_heartbeats_tick
+        ):
+            self._node_heartbeats_at, self._node_heartbeats_tick = now, self._tick
+            self.send_node_heartbeats()
 
-    def send_pulses(self) -> None:
-        """Send a pulse to each member now."""
+    def send_node_heartbeats(self) -> None:
+        """Send a node heartbeat to each member now."""
         for peer in self._peers.values():
             self._send(peer, peer.control, [])
 
@@ -550,16 +554,16 @@ class RaftTransport:
     def _link_changed(self, link: Link) -> None:
         """Report a node as silent when its connection is lost and the first new attempt fails too.
 
-        Then no program listens there, and waiting for missing pulses would only cost time.
+        Then no program listens there, and waiting for missing node heartbeats would only cost time.
         """
         had_tried_all = self.has_tried_all
         self._note_attempts()
         if self.has_tried_all and not had_tried_all:
-            self.send_pulses()
+            self.send_node_heartbeats()
         for peer in [each for each in self._peers.values() if each.control is link]:
             if leads_to(link, peer.member.name):
                 peer.failed_dials = 0
-                self._send(peer, link, [])  # the member need not wait for the next pulse
+                self._send(peer, link, [])  # the member need not wait for the next node heartbeat
                 self._on_return(peer.member.name)
             elif link.connection is None:
                 peer.failed_dials += 1
