@@ -32,13 +32,13 @@ The modules, from the bottom up:
 
 * `messages`: the values
 * `awareness`, `suspicion`: the arithmetic of Lifeguard
-* `rumours`: which rumour counts, and how often it is repeated
+* `gossip_updates`: which gossip update counts, and how often it is repeated
 * `rotation`: whose turn it is
 * `members`: what the node knows of each member
 * `swim`: probes and messages
 """
 
-from kvtwist.core.swim.messages import Kind, Liveness, Message, Rumour, State
+from kvtwist.core.swim.messages import GossipUpdate, Kind, Liveness, Message, State
 from kvtwist.core.swim.swim import Swim
 
-__all__ = ["Kind", "Liveness", "Message", "Rumour", "State", "Swim"]
+__all__ = ["GossipUpdate", "Kind", "Liveness", "Message", "State", "Swim"]

@@ -1,4 +1,4 @@
-"""What a node knows of each member: from its own ears, and from rumours.
+"""What a node knows of each member: from its own ears, and from gossip updates.
 
 The two can differ. A member that this node does not hear is *silent*, and perhaps healthy. A member
 that it hears can be suspect or dead according to the others, until it refutes that.
@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvtwist.core.swim.messages import ACCUSERS_MAX, Liveness, Rumour, State
-from kvtwist.core.swim.rumours import RumourQueue, first_incarnation, merge
+from kvtwist.core.swim.gossip_updates import GossipUpdateQueue, first_incarnation, merge
+from kvtwist.core.swim.messages import ACCUSERS_MAX, GossipUpdate, Liveness, State
 from kvtwist.core.swim.suspicion import suspicion_ticks
 
 SILENT_TICKS: Final = 10
@@ -23,20 +23,20 @@ SILENT_TICKS: Final = 10
 class _Member:
     """A member, or this node itself.
 
-    :ivar rumour: the newest one about it.
+    :ivar gossip_update: the newest one about it.
     :ivar since_tick: since when it has been in its present state.
     :ivar is_silent: whether its node heartbeats have ended, and no message has come since then.
     """
 
-    rumour: Rumour
+    gossip_update: GossipUpdate
     since_tick: int
     is_silent: bool = False
 
     @property
     def state(self) -> State:
-        if self.rumour.state is State.ALIVE and self.is_silent:
+        if self.gossip_update.state is State.ALIVE and self.is_silent:
             return State.SILENT
-        return self.rumour.state
+        return self.gossip_update.state
 
 
 class Members:
@@ -44,7 +44,7 @@ class Members:
 
     :ivar now_tick: the number of ticks that this node has counted.
     :ivar others: all members but this node.
-    :ivar news: the members whose rumours this node still has to spread.
+    :ivar news: the members whose gossip updates this node still has to spread.
     :ivar changes: new states of members, for the caller.
     """
 
@@ -57,12 +57,14 @@ class Members:
         """When the suspicion of each suspect has begun."""
         self.now_tick = 0
         self.others: Collection[str] = ()
-        self.news = RumourQueue()
+        self.news = GossipUpdateQueue()
         self.changes: list[Liveness] = []
         self._add(me, first_incarnation(start_count))
 
     def _add(self, identity: str, incarnation: int) -> None:
-        self._members[identity] = _Member(Rumour(identity, State.ALIVE, incarnation), self.now_tick)
+        self._members[identity] = _Member(
+            GossipUpdate(identity, State.ALIVE, incarnation), self.now_tick
+        )
 
     def follow(self, identities: Collection[str]) -> None:
         """The map has these members now."""
@@ -83,21 +85,21 @@ class Members:
         """Whether this is a member, and not this node."""
         return identity in self._members and identity != self._me
 
-    def rumour(self, identity: str) -> Rumour:
-        return self._members[identity].rumour
+    def gossip_update(self, identity: str) -> GossipUpdate:
+        return self._members[identity].gossip_update
 
     def state(self, identity: str) -> State:
         return self._members[identity].state
 
     def liveness(self, identity: str) -> Liveness:
         member = self._members[identity]
-        return Liveness(identity, member.state, member.since_tick, member.rumour.accusers)
+        return Liveness(identity, member.state, member.since_tick, member.gossip_update.accusers)
 
-    def _update(self, identity: str, rumour: Rumour, is_silent: bool) -> None:
+    def _update(self, identity: str, gossip_update: GossipUpdate, is_silent: bool) -> None:
         """Report the member to the caller if its state has changed."""
         member = self._members[identity]
         before = member.state
-        member.rumour, member.is_silent = rumour, is_silent
+        member.gossip_update, member.is_silent = gossip_update, is_silent
         if member.state is not before:
             member.since_tick = self.now_tick
             if identity != self._me:
@@ -117,12 +119,12 @@ class Members:
     def silence(self, identity: str) -> None:
         """The node heartbeats of this member have ended."""
         self._node_heartbeats.pop(identity, None)
-        self._update(identity, self.rumour(identity), is_silent=True)
+        self._update(identity, self.gossip_update(identity), is_silent=True)
 
     def answer(self, identity: str) -> None:
         """A node heartbeat or a message of this member has come."""
         if self._members[identity].is_silent:
-            self._update(identity, self.rumour(identity), is_silent=False)
+            self._update(identity, self.gossip_update(identity), is_silent=False)
 
     def newly_silent(self) -> Iterator[str]:
         """Yield the members whose node heartbeats have ended now.
@@ -139,16 +141,16 @@ class Members:
 
     # -- what others say --------------------------------------------------------------------------
 
-    def learn(self, told: Rumour) -> bool:
-        """Take a rumour into account. Return whether this node knows a newer one.
+    def learn(self, told: GossipUpdate) -> bool:
+        """Take a gossip update into account. Return whether this node knows a newer one.
 
-        Rumours that name unknown members have no effect (W1, W6).
+        Gossip updates that name unknown members have no effect (W1, W6).
         """
         member = self._members.get(told.identity)
         if member is None or told.state is State.SILENT:
             return False
-        known = member.rumour
-        if told == known:  # as most rumours are
+        known = member.gossip_update
+        if told == known:  # as most gossip updates are
             return False
         accusers = [each for each in told.accusers[:ACCUSERS_MAX] if each in self._members]
         after = merge(known, replace(told, accusers=tuple(dict.fromkeys(accusers))))
@@ -163,15 +165,15 @@ class Members:
 
     def accuse(self, identity: str) -> None:
         """This node's own probe has failed."""
-        incarnation = self.rumour(identity).incarnation
-        self.learn(Rumour(identity, State.SUSPECT, incarnation, (self._me,)))
+        incarnation = self.gossip_update(identity).incarnation
+        self.learn(GossipUpdate(identity, State.SUSPECT, incarnation, (self._me,)))
 
     def refute(self) -> bool:
         """If this node is accused, raise its incarnation. Return whether it was."""
-        mine = self.rumour(self._me)
+        mine = self.gossip_update(self._me)
         if mine.state is State.ALIVE:
             return False
-        self.learn(Rumour(self._me, State.ALIVE, mine.incarnation + 1))
+        self.learn(GossipUpdate(self._me, State.ALIVE, mine.incarnation + 1))
         return True
 
     def end_suspicions(self) -> None:
@@ -181,12 +183,12 @@ class Members:
         accusation yet (W5).
         """
         for identity, began_tick in [*self._suspects.items()]:
-            rumour = self.rumour(identity)
-            confirmations = max(0, len(rumour.accusers) - 1)  # there may be no known accuser
+            gossip_update = self.gossip_update(identity)
+            confirmations = max(0, len(gossip_update.accusers) - 1)  # there may be no known accuser
             ticks = suspicion_ticks(len(self), confirmations)
             if self.now_tick - began_tick < ticks:
                 continue
             if self.hears(identity):
                 self._suspects[identity] = self.now_tick
             else:
-                self.learn(replace(rumour, state=State.DEAD))
+                self.learn(replace(gossip_update, state=State.DEAD))

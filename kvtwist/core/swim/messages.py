@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-RUMOURS_MAX: Final = 10
+GOSSIP_UPDATES_MAX: Final = 10
 """In one message."""
 ACCUSERS_MAX: Final = 3
-"""In one rumour: the first accuser, and all confirmations that count."""
+"""In one gossip update: the first accuser, and all confirmations that count."""
 
 
 class State(IntEnum):
@@ -21,7 +21,8 @@ class State(IntEnum):
 
     ALIVE = 0
     SILENT = 1
-    """This node does not hear the member. That is its own view, so no rumour has this state."""
+    """This node does not hear the member. That is its own view, so no gossip update has this
+    state."""
     SUSPECT = 2
     """The member answers no ping, neither directly nor through others. It can still refute this."""
     DEAD = 3
@@ -29,7 +30,7 @@ class State(IntEnum):
 
 
 class Kind(IntEnum):
-    """What a message asks or says. Each one can carry rumours."""
+    """What a message asks or says. Each one can carry gossip updates."""
 
     PING = 0
     """Asks the receiver, which is the subject, for an `ACK`."""
@@ -39,18 +40,18 @@ class Kind(IntEnum):
     """The subject is alive. That is the sender itself, or the subject of a `PING_REQ`."""
     NACK = 3
     """The subject of a `PING_REQ` has not answered the sender. But the sender is alive."""
-    RUMOURS = 4
-    """There is nothing but rumours. The subject is the sender."""
+    GOSSIP_UPDATES = 4
+    """There is nothing but gossip updates. The subject is the sender."""
 
 
 @dataclass(frozen=True, slots=True)
-class Rumour:
+class GossipUpdate:
     """What is said about a member.
 
     :ivar identity: the member.
     :ivar state: `State.ALIVE`, `State.SUSPECT` or `State.DEAD`.
-    :ivar incarnation: only the member itself raises it, to refute older rumours: see
-        `kvtwist.core.swim.rumours`.
+    :ivar incarnation: only the member itself raises it, to refute older gossip updates: see
+        `kvtwist.core.swim.gossip_updates`.
     :ivar accusers: the members whose own probes have failed.
     """
 
@@ -61,7 +62,8 @@ class Rumour:
 
     @property
     def rank(self) -> tuple[int, State]:
-        """This rumour's precedence among the rumours about its member: the higher rank wins."""
+        """This gossip update's precedence among the gossip updates about its member: the higher
+        rank wins."""
         return self.incarnation, self.state
 
 
@@ -70,12 +72,12 @@ class Message:
     """A message to another member. The caller knows the sender.
 
     :ivar subject: the identity that this is about: see `Kind`.
-    :ivar rumours: up to `RUMOURS_MAX`.
+    :ivar gossip_updates: up to `GOSSIP_UPDATES_MAX`.
     """
 
     kind: Kind
     subject: str
-    rumours: tuple[Rumour, ...] = ()
+    gossip_updates: tuple[GossipUpdate, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

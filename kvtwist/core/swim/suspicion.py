@@ -21,7 +21,8 @@ CONFIRMATIONS_MAX: Final = 2
 
 
 def shortest_ticks(members: int) -> int:
-    """Grows with the number of members, because a rumour needs longer to reach all of them."""
+    """Grows with the number of members, because a gossip update needs longer to reach all of
+    them."""
     return round(TICKS_MIN * max(1.0, log10(members)))
 
 

@@ -8,7 +8,7 @@ The **rules** of this module:
 
 1. The node does not probe or accuse a member that it hears.
 2. A message to an accused member begins with the accusation. Otherwise it could not refute it.
-3. The answer to an outdated rumour is the newer one.
+3. The answer to an outdated gossip update is the newer one.
 4. If this node is late itself, it accuses nobody (W7).
 5. Dead members are pinged, too. So the two halves of a network find each other again (W4).
 
@@ -22,10 +22,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvtwist.core.swim import awareness
+from kvtwist.core.swim.gossip_updates import repeats
 from kvtwist.core.swim.members import Members
-from kvtwist.core.swim.messages import RUMOURS_MAX, Kind, Liveness, Message, State
+from kvtwist.core.swim.messages import GOSSIP_UPDATES_MAX, Kind, Liveness, Message, State
 from kvtwist.core.swim.rotation import Rotation
-from kvtwist.core.swim.rumours import repeats
 
 PERIOD_TICKS: Final = 20
 """One second: in each period, the node probes one member."""
@@ -35,7 +35,7 @@ NACK_TICKS: Final = 6
 """After this time without an ack, a helper sends a nack. It must arrive before `ACK_TICKS`."""
 HELPERS: Final = 3
 SPREAD_TICKS: Final = 4
-"""How often rumours are sent, if there are any."""
+"""How often gossip updates are sent, if there are any."""
 SPREAD_TO: Final = 3
 LATE_TICKS: Final = 4
 """If a tick comes later than this, the node was frozen or very busy."""
@@ -166,15 +166,19 @@ class Swim:
             self._begin_period()
         if self.now_tick % SPREAD_TICKS == 0 and self._members.news:
             for identity in self._to_tell.pick(SPREAD_TO, self._is_not_dead):
-                self._send(identity, Kind.RUMOURS, self._me)
+                self._send(identity, Kind.GOSSIP_UPDATES, self._me)
         return silent
 
     def receive(self, sender: str, message: Message) -> None:
         """A message has come. The caller has checked that it is from *sender*."""
         if not self._members.has_other(sender):
             return
-        rumours = message.rumours[:RUMOURS_MAX]
-        outdated = [rumour.identity for rumour in rumours if self._members.learn(rumour)]
+        gossip_updates = message.gossip_updates[:GOSSIP_UPDATES_MAX]
+        outdated = [
+            gossip_update.identity
+            for gossip_update in gossip_updates
+            if self._members.learn(gossip_update)
+        ]
         if self._members.refute():
             self._change_score(+1)
             outdated.append(self._me)
@@ -190,7 +194,7 @@ class Swim:
             case Kind.NACK if (probe := self._probes.get(subject)) and probe.helpers:
                 probe.helpers.discard(sender)
         if outdated:
-            self._send(sender, Kind.RUMOURS, self._me, outdated)
+            self._send(sender, Kind.GOSSIP_UPDATES, self._me, outdated)
         self._alive(sender)
 
     # -- probes -----------------------------------------------------------------------------------
@@ -245,14 +249,14 @@ class Swim:
             for asker, subject in [pair for pair in self._requests if pair[1] == identity]:
                 del self._requests[asker, subject]
                 self._send(asker, Kind.ACK, subject)
-        if self._members.rumour(identity).state is not State.ALIVE:
+        if self._members.gossip_update(identity).state is not State.ALIVE:
             self._tell_accused(identity)
 
     def _tell_accused(self, identity: str) -> None:
         """Once in a period is enough."""
         told_tick = self._accusation_ticks.get(identity, -PERIOD_TICKS)
         if self.now_tick - told_tick >= PERIOD_TICKS:
-            self._send(identity, Kind.RUMOURS, self._me)
+            self._send(identity, Kind.GOSSIP_UPDATES, self._me)
 
     def _ack_tick(self) -> int:
         return self.now_tick + awareness.stretched(ACK_TICKS, self._score)
@@ -281,15 +285,16 @@ class Swim:
     # -- sending ----------------------------------------------------------------------------------
 
     def _is_not_dead(self, identity: str) -> bool:
-        return self._members.rumour(identity).state is not State.DEAD
+        return self._members.gossip_update(identity).state is not State.DEAD
 
     def _send(self, to: str, kind: Kind, subject: str, first: Iterable[str] = ()) -> None:
-        """Send a message with rumours about *first*, and with other news if there is room."""
+        """Send a message with gossip updates about *first*, and with other news if there is
+        room."""
         about = dict.fromkeys(first)
-        if self._members.rumour(to).state is not State.ALIVE:
+        if self._members.gossip_update(to).state is not State.ALIVE:
             about = {to: None} | about
             self._accusation_ticks[to] = self.now_tick
-        news = self._members.news.take(RUMOURS_MAX - len(about), repeats(len(self._members)))
-        chosen = [*(about | dict.fromkeys(news))][:RUMOURS_MAX]
-        rumours = tuple(self._members.rumour(identity) for identity in chosen)
-        self._messages.append((to, Message(kind, subject, rumours)))
+        news = self._members.news.take(GOSSIP_UPDATES_MAX - len(about), repeats(len(self._members)))
+        chosen = [*(about | dict.fromkeys(news))][:GOSSIP_UPDATES_MAX]
+        gossip_updates = tuple(self._members.gossip_update(identity) for identity in chosen)
+        self._messages.append((to, Message(kind, subject, gossip_updates)))

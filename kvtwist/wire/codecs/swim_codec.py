@@ -5,8 +5,8 @@ back.
 identity has 16 bytes. The messages follow each other, without anything between them:
 
 =======  ===========================================================================================
-message  kind, subject (an identity), number of rumours; then the rumours
-rumour   state, incarnation (8), identity, number of accusers; then their identities
+message  kind, subject (an identity), number of gossip updates; then the updates
+update   state, incarnation (8), identity, number of accusers; then their identities
 =======  ===========================================================================================
 
 Any bytes lead either to messages or to a `MalformedRequest`. All numbers have a limit, so the
@@ -19,15 +19,15 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from kvtwist.core.swim import Kind, Message, Rumour, State
-from kvtwist.core.swim.messages import ACCUSERS_MAX, RUMOURS_MAX
+from kvtwist.core.swim import GossipUpdate, Kind, Message, State
+from kvtwist.core.swim.messages import ACCUSERS_MAX, GOSSIP_UPDATES_MAX
 from kvtwist.errors import MalformedRequest
 
 MESSAGES_MAX: Final = 32
 """In one box."""
 
 _MESSAGE: Final = struct.Struct(">B16sB")
-_RUMOUR: Final = struct.Struct(">BQ16sB")
+_GOSSIP_UPDATE: Final = struct.Struct(">BQ16sB")
 _IDENTITY: Final = struct.Struct(">16s")
 
 
@@ -36,10 +36,14 @@ def write_swim(messages: Sequence[Message]) -> bytes:
     pieces = []
     for message in messages:
         subject = bytes.fromhex(message.subject)
-        pieces.append(_MESSAGE.pack(message.kind, subject, len(message.rumours)))
-        for rumour in message.rumours:
-            identity, accusers = bytes.fromhex(rumour.identity), rumour.accusers
-            pieces.append(_RUMOUR.pack(rumour.state, rumour.incarnation, identity, len(accusers)))
+        pieces.append(_MESSAGE.pack(message.kind, subject, len(message.gossip_updates)))
+        for gossip_update in message.gossip_updates:
+            identity, accusers = bytes.fromhex(gossip_update.identity), gossip_update.accusers
+            pieces.append(
+                _GOSSIP_UPDATE.pack(
+                    gossip_update.state, gossip_update.incarnation, identity, len(accusers)
+                )
+            )
             pieces.extend(map(bytes.fromhex, accusers))
     return b"".join(pieces)
 
@@ -64,21 +68,21 @@ def read_swim(data: bytes) -> list[Message]:
 
 def _read_message(data: bytes, at: int) -> tuple[Message, int]:
     kind, subject, count = _MESSAGE.unpack_from(data, at)
-    if count > RUMOURS_MAX:
+    if count > GOSSIP_UPDATES_MAX:
         raise ValueError(f"{count} rumours in one message")
     at += _MESSAGE.size
-    rumours = []
+    gossip_updates = []
     for _ in range(count):
-        rumour, at = _read_rumour(data, at)
-        rumours.append(rumour)
-    return Message(Kind(kind), subject.hex(), tuple(rumours)), at
+        gossip_update, at = _read_gossip_update(data, at)
+        gossip_updates.append(gossip_update)
+    return Message(Kind(kind), subject.hex(), tuple(gossip_updates)), at
 
 
-def _read_rumour(data: bytes, at: int) -> tuple[Rumour, int]:
-    state, incarnation, identity, count = _RUMOUR.unpack_from(data, at)
+def _read_gossip_update(data: bytes, at: int) -> tuple[GossipUpdate, int]:
+    state, incarnation, identity, count = _GOSSIP_UPDATE.unpack_from(data, at)
     if count > ACCUSERS_MAX:
         raise ValueError(f"{count} accusers in one rumour")
-    at += _RUMOUR.size
+    at += _GOSSIP_UPDATE.size
     end = at + count * _IDENTITY.size
     accusers = [_IDENTITY.unpack_from(data, each)[0].hex() for each in range(at, end, 16)]
-    return Rumour(identity.hex(), State(state), incarnation, tuple(accusers)), end
+    return GossipUpdate(identity.hex(), State(state), incarnation, tuple(accusers)), end

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.swim.awareness import changed, stretched
-from kvtwist.core.swim.rumours import repeats
+from kvtwist.core.swim.gossip_updates import repeats
 from kvtwist.core.swim.suspicion import suspicion_ticks
 
 
@@ -43,7 +43,7 @@ class SuspicionTests(SynchronousTestCase):
 
 
 class RepeatsTests(SynchronousTestCase):
-    """How often a rumour is repeated."""
+    """How often a gossip update is repeated."""
 
     def test_table(self) -> None:
         """It grows with the digits of the number of members."""

@@ -6,15 +6,15 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.swim import Kind, Liveness, Message, Rumour, State, Swim
-from kvtwist.core.swim.messages import RUMOURS_MAX
+from kvtwist.core.swim import GossipUpdate, Kind, Liveness, Message, State, Swim
+from kvtwist.core.swim.messages import GOSSIP_UPDATES_MAX
 from kvtwist.core.swim.swim import LATE_TICKS, REQUESTS_MAX
 
 PING = Message(Kind.PING, "a")
 
 
-def rumours(*rumours: Rumour) -> Message:
-    return Message(Kind.RUMOURS, "a", rumours)
+def gossip_updates(*gossip_updates: GossipUpdate) -> Message:
+    return Message(Kind.GOSSIP_UPDATES, "a", gossip_updates)
 
 
 class SwimTestCase(SynchronousTestCase):
@@ -172,16 +172,20 @@ class HealthTests(SwimTestCase):
         self.assertEqual(self.swim.health_score, 0)
 
 
-class RumourTests(SwimTestCase):
+class GossipUpdateTests(SwimTestCase):
     """What a node believes, and tells."""
 
     def test_refutes(self) -> None:
         """A node that is accused tells the accuser at once that it is alive."""
-        accusation = Rumour("a", State.SUSPECT, 1 << 20, ("b",))
-        refutation = Rumour("a", State.ALIVE, (1 << 20) + 1)
-        self.assertEqual(self.answer("b", rumours(accusation)), [("b", rumours(refutation))])
+        accusation = GossipUpdate("a", State.SUSPECT, 1 << 20, ("b",))
+        refutation = GossipUpdate("a", State.ALIVE, (1 << 20) + 1)
+        self.assertEqual(
+            self.answer("b", gossip_updates(accusation)), [("b", gossip_updates(refutation))]
+        )
         self.assertEqual(self.swim.health_score, 1)
-        self.assertEqual(self.answer("c", rumours(accusation)), [("c", rumours(refutation))])
+        self.assertEqual(
+            self.answer("c", gossip_updates(accusation)), [("c", gossip_updates(refutation))]
+        )
         self.assertEqual(self.swim.health_score, 1)
 
     def test_late_alive(self) -> None:
@@ -189,17 +193,22 @@ class RumourTests(SwimTestCase):
 
         The node has heard that b is dead twice. The "alive" is from between the two.
         """
-        self.swim.receive("c", rumours(Rumour("b", State.DEAD, 5)))
-        self.swim.receive("c", rumours(Rumour("b", State.DEAD, 7)))
-        sent = self.answer("d", rumours(Rumour("b", State.ALIVE, 6)))
+        self.swim.receive("c", gossip_updates(GossipUpdate("b", State.DEAD, 5)))
+        self.swim.receive("c", gossip_updates(GossipUpdate("b", State.DEAD, 7)))
+        sent = self.answer("d", gossip_updates(GossipUpdate("b", State.ALIVE, 6)))
         self.assertEqual(self.states(), "DAA")
-        self.assertEqual(sent[0][1].rumours[0], Rumour("b", State.DEAD, 7), "d learns it")
+        self.assertEqual(
+            sent[0][1].gossip_updates[0], GossipUpdate("b", State.DEAD, 7), "d learns it"
+        )
 
     def test_removed_member(self) -> None:
         """W6: a removed member stays removed while gossip still names it (mimir #13810)."""
         self.swim.follow("abc")
-        for told in (Rumour("d", State.ALIVE, 9), Rumour("d", State.SUSPECT, 9, ("b",))):
-            self.assertEqual(self.answer("b", rumours(told)), [])
+        for told in (
+            GossipUpdate("d", State.ALIVE, 9),
+            GossipUpdate("d", State.SUSPECT, 9, ("b",)),
+        ):
+            self.assertEqual(self.answer("b", gossip_updates(told)), [])
         self.assertRaises(KeyError, self.swim.liveness, "d")
         self.assertEqual(self.answer("d", PING), [])
         self.swim.heard("d")
@@ -207,11 +216,11 @@ class RumourTests(SwimTestCase):
 
     def test_removed_from_the_news(self) -> None:
         """Nobody hears of a member that was removed."""
-        self.swim.receive("b", rumours(Rumour("d", State.DEAD, 9)))
+        self.swim.receive("b", gossip_updates(GossipUpdate("d", State.DEAD, 9)))
         self.swim.follow("abc")
         sent = self.pass_ticks(30)
         self.assertTrue(sent)
-        self.assertFalse(any(message.rumours for _, message in sent))
+        self.assertFalse(any(message.gossip_updates for _, message in sent))
 
     def test_removed_suspect(self) -> None:
         """Nothing is left of a member that was removed during a probe, and comes back."""
@@ -224,50 +233,53 @@ class RumourTests(SwimTestCase):
         self.swim.follow("abcd")
         self.assertEqual(self.states(), "AAA")
 
-    def test_rumours_are_limited(self) -> None:
-        """W6: a node reads and sends a limited number of rumours, however many it gets."""
-        names = [f"m{number}" for number in range(3 * RUMOURS_MAX)]
+    def test_gossip_updates_are_limited(self) -> None:
+        """W6: a node reads and sends a limited number of gossip updates, however many it gets."""
+        names = [f"m{number}" for number in range(3 * GOSSIP_UPDATES_MAX)]
         self.swim.follow(names)
-        told = [Rumour(name, State.DEAD, 1, tuple(names)) for name in names]
-        self.swim.receive("m0", rumours(*told))
+        told = [GossipUpdate(name, State.DEAD, 1, tuple(names)) for name in names]
+        self.swim.receive("m0", gossip_updates(*told))
         dead = [name for name in names if self.swim.liveness(name).state is State.DEAD]
-        self.assertEqual(dead, names[:RUMOURS_MAX])
+        self.assertEqual(dead, names[:GOSSIP_UPDATES_MAX])
         self.assertEqual(len(self.swim.liveness("m1").accusers), 3)
         for start in (10, 20):
-            self.swim.receive("m0", rumours(*told[start:]))
+            self.swim.receive("m0", gossip_updates(*told[start:]))
         [(_, answer)] = self.answer("m29", PING)
-        self.assertLessEqual(len(answer.rumours), RUMOURS_MAX)
-        self.assertEqual(answer.rumours[0].identity, "m29", "the accusation comes first")
+        self.assertLessEqual(len(answer.gossip_updates), GOSSIP_UPDATES_MAX)
+        self.assertEqual(answer.gossip_updates[0].identity, "m29", "the accusation comes first")
 
     def test_accusation_has_room(self) -> None:
         """An accused member learns it, even if it is wrong about ten others."""
-        names = [f"m{number}" for number in range(RUMOURS_MAX + 1)]
+        names = [f"m{number}" for number in range(GOSSIP_UPDATES_MAX + 1)]
         self.swim.follow(names)
         for name in names:
-            self.swim.receive("m0", rumours(Rumour(name, State.DEAD, 5)))
-        outdated = [Rumour(name, State.ALIVE, 0) for name in names[1:]]
+            self.swim.receive("m0", gossip_updates(GossipUpdate(name, State.DEAD, 5)))
+        outdated = [GossipUpdate(name, State.ALIVE, 0) for name in names[1:]]
         [(_, answer)] = self.answer("m0", Message(Kind.PING, "a", tuple(outdated)))
-        self.assertEqual([rumour.identity for rumour in answer.rumours], names[:RUMOURS_MAX])
+        self.assertEqual(
+            [gossip_update.identity for gossip_update in answer.gossip_updates],
+            names[:GOSSIP_UPDATES_MAX],
+        )
 
-    def test_silence_is_no_rumour(self) -> None:
+    def test_silence_is_no_gossip_update(self) -> None:
         """Each node finds out itself whom it does not hear."""
-        self.swim.receive("b", rumours(Rumour("d", State.SILENT, 9)))
+        self.swim.receive("b", gossip_updates(GossipUpdate("d", State.SILENT, 9)))
         self.assertEqual(self.states(), "AAA")
 
     def test_accusers_are_members(self) -> None:
         """W6: unknown accusers confirm nothing, and one accuser cannot confirm itself."""
         accusers = ("x", "y", "b")
-        self.swim.receive("b", rumours(Rumour("d", State.SUSPECT, 0, accusers)))
-        self.swim.receive("b", rumours(Rumour("d", State.SUSPECT, 0, ("b", "b", "b"))))
+        self.swim.receive("b", gossip_updates(GossipUpdate("d", State.SUSPECT, 0, accusers)))
+        self.swim.receive("b", gossip_updates(GossipUpdate("d", State.SUSPECT, 0, ("b", "b", "b"))))
         self.assertEqual(self.swim.liveness("d").accusers, ("b",))
 
     def test_heard_members_do_not_die(self) -> None:
         """W5: a suspect that this node still hears is not declared dead here. It is told of the
         accusation once a second."""
-        accusation = Rumour("d", State.SUSPECT, 0, ("b", "c"))
-        self.swim.receive("b", rumours(accusation))
+        accusation = GossipUpdate("d", State.SUSPECT, 0, ("b", "c"))
+        self.swim.receive("b", gossip_updates(accusation))
         sent = self.pass_ticks(20 * 60, "bcd")
         self.assertEqual(self.states(), "AAS")
         told = [message for to, message in sent if to == "d"]
-        self.assertTrue(all(message.rumours[0] == accusation for message in told))
+        self.assertTrue(all(message.gossip_updates[0] == accusation for message in told))
         self.assertEqual(len(told), 1 + 60, "once more with the other news")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvtwist.core.swim import Message, Rumour, State, Swim, awareness, members
+from kvtwist.core.swim import GossipUpdate, Message, State, Swim, awareness, members
 from kvtwist.core.swim.members import Members
 from kvtwist.core.swim.suspicion import shortest_ticks
 from tests.simulation.planting import Mutants, Patch, instead
@@ -18,12 +18,12 @@ mutant = MUTANTS.add
 
 @mutant
 def old_incarnation_kept(patch: Patch) -> None:
-    """A rumour that leaves the state as it is does not raise the incarnation. Then a late "alive"
-    revives a dead member (al8n/memberlist #197)."""
+    """A gossip update that leaves the state as it is does not raise the incarnation. Then a late
+    "alive" revives a dead member (al8n/memberlist #197)."""
 
     def made(before: Any) -> Any:
-        def merge(known: Rumour, told: Rumour) -> Rumour:
-            merged: Rumour = known if told.state is known.state else before(known, told)
+        def merge(known: GossipUpdate, told: GossipUpdate) -> GossipUpdate:
+            merged: GossipUpdate = known if told.state is known.state else before(known, told)
             return merged
 
         return merge
@@ -33,25 +33,25 @@ def old_incarnation_kept(patch: Patch) -> None:
 
 @mutant
 def incarnation_not_limited(patch: Patch) -> None:
-    """A rumour can have the highest possible incarnation. The member cannot refute it, because no
-    number is higher (memberlist #359)."""
+    """A gossip update can have the highest possible incarnation. The member cannot refute it,
+    because no number is higher (memberlist #359)."""
     patch.replace(members, "merge", instead(lambda known, told: max(known, told, key=_rank)))
 
 
-def _rank(rumour: Rumour) -> tuple[int, State]:
-    return rumour.rank
+def _rank(gossip_update: GossipUpdate) -> tuple[int, State]:
+    return gossip_update.rank
 
 
 @mutant
 def accused_is_not_told(patch: Patch) -> None:
-    """No message has the accusation of its receiver, and no answer has newer rumours (memberlist
-    #311)."""
+    """No message has the accusation of its receiver, and no answer has newer gossip updates
+    (memberlist #311)."""
 
     def made(before: Any) -> Any:
         def send(self: Swim, to: str, kind: Any, subject: str, first: Any = ()) -> None:
             before(self, to, kind, subject)
             receiver, message = self._messages.pop()
-            others = tuple(each for each in message.rumours if each.identity != to)
+            others = tuple(each for each in message.gossip_updates if each.identity != to)
             self._messages.append((receiver, Message(kind, subject, others)))
 
         return send
@@ -90,10 +90,10 @@ def late_node_accuses(patch: Patch) -> None:
 
 @mutant
 def gossip_brings_members_back(patch: Patch) -> None:
-    """A rumour about an unknown member adds it (W6; mimir #13810)."""
+    """A gossip update about an unknown member adds it (W6; mimir #13810)."""
 
     def made(before: Any) -> Any:
-        def learn(self: Members, told: Rumour) -> bool:
+        def learn(self: Members, told: GossipUpdate) -> bool:
             if told.identity not in self._members:
                 self._add(told.identity, told.incarnation)
             is_outdated: bool = before(self, told)

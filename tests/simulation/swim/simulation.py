@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kvtwist.core.swim import Kind, Message, Rumour, State
-from kvtwist.core.swim.messages import ACCUSERS_MAX, RUMOURS_MAX
-from kvtwist.core.swim.rumours import PLAUSIBLE_MAX
+from kvtwist.core.swim import GossipUpdate, Kind, Message, State
+from kvtwist.core.swim.gossip_updates import PLAUSIBLE_MAX
+from kvtwist.core.swim.messages import ACCUSERS_MAX, GOSSIP_UPDATES_MAX
 from kvtwist.core.swim.swim import LATE_TICKS
 from tests.simulation.swim.world import Machine, World
 
@@ -48,20 +48,22 @@ class CheckedWorld(World):
     def receive(self, machine: Machine, sender: str, message: Message) -> None:
         super().receive(machine, sender, message)
         if sender in self.machines:
-            for told in message.rumours[:RUMOURS_MAX]:
-                self.newest_rumour_counts(machine, told)
+            for told in message.gossip_updates[:GOSSIP_UPDATES_MAX]:
+                self.newest_gossip_update_counts(machine, told)
 
-    def newest_rumour_counts(self, machine: Machine, told: Rumour) -> None:
-        """W3: a rumour that is older than another one must not have an effect later."""
+    def newest_gossip_update_counts(self, machine: Machine, told: GossipUpdate) -> None:
+        """W3: a gossip update that is older than another one must not have an effect later."""
         if (
             told.identity not in self.machines
             or told.state is State.SILENT
             or told.incarnation > PLAUSIBLE_MAX
         ):
             return  # a lie
-        known = machine.swim._members.rumour(told.identity)
+        known = machine.swim._members.gossip_update(told.identity)
         if known.rank < told.rank:
-            raise Violation(f"newest_rumour_counts: {machine.identity} has {known} after {told}")
+            raise Violation(
+                f"newest_gossip_update_counts: {machine.identity} has {known} after {told}"
+            )
 
     def _send(self, sender: str, to: str, message: Message | None) -> None:
         if message is not None:
@@ -70,12 +72,12 @@ class CheckedWorld(World):
 
     def message_is_limited(self, message: Message) -> None:
         """W6: members are in the map, and all fields fit on the wire."""
-        rumours = message.rumours
+        gossip_updates = message.gossip_updates
         if (
-            len(rumours) > RUMOURS_MAX
-            or any(len(each.accusers) > ACCUSERS_MAX for each in rumours)
-            or any(each.incarnation > WIRE_MAX for each in rumours)
-            or not {each.identity for each in rumours} <= set(self.machines)
+            len(gossip_updates) > GOSSIP_UPDATES_MAX
+            or any(len(each.accusers) > ACCUSERS_MAX for each in gossip_updates)
+            or any(each.incarnation > WIRE_MAX for each in gossip_updates)
+            or not {each.identity for each in gossip_updates} <= set(self.machines)
         ):
             raise Violation(f"message_is_limited: {message}")
 
@@ -137,8 +139,8 @@ def _lie(world: World, liar: Machine) -> None:
     """A member says what no correct member would: about another member, and about one that does not
     exist."""
     names = list(world.machines)
-    rumours = tuple(
-        Rumour(
+    gossip_updates = tuple(
+        GossipUpdate(
             identity,
             world.random.choice(list(State)),
             world.random.choice([0, 1 << 20, 1 << 40, WIRE_MAX]),
@@ -148,7 +150,9 @@ def _lie(world: World, liar: Machine) -> None:
     )
     for name in names:
         if name != liar.identity:
-            world.machines[name].inbox.append((liar.identity, Message(Kind.PING, "", rumours)))
+            world.machines[name].inbox.append(
+                (liar.identity, Message(Kind.PING, "", gossip_updates))
+            )
 
 
 def _end_faults(world: World) -> None:

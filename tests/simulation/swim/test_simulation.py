@@ -10,7 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.swim import Kind, Message, Rumour, State
+from kvtwist.core.swim import GossipUpdate, Kind, Message, State
 from tests.seeds import seeds
 from tests.simulation.planting import planted
 from tests.simulation.swim.mutants import MUTANTS, without_lifeguard
@@ -155,7 +155,10 @@ class ReturnTests(SynchronousTestCase):
         for machine in world.machines.values():
             world.start(machine)
             machine.inbox += [
-                ("m1", Message(Kind.RUMOURS, "m1", (Rumour(name, State.DEAD, 3 << 20),)))
+                (
+                    "m1",
+                    Message(Kind.GOSSIP_UPDATES, "m1", (GossipUpdate(name, State.DEAD, 3 << 20),)),
+                )
                 for name in world.machines
             ]
         world.run(0.1)
@@ -163,13 +166,13 @@ class ReturnTests(SynchronousTestCase):
         self.assert_all_alive(world, 30)
 
     def test_huge_incarnation(self) -> None:
-        """W3: a false rumour with the highest incarnation does not evict a healthy member for ever
-        (memberlist #359). Its answer still fits on the wire."""
+        """W3: a false gossip update with the highest incarnation does not evict a healthy member
+        for ever (memberlist #359). Its answer still fits on the wire."""
         world = CheckedWorld(5, seed=1)
-        rumour = Rumour("m0", State.DEAD, (1 << 63) - 1)
+        gossip_update = GossipUpdate("m0", State.DEAD, (1 << 63) - 1)
         for _ in range(3):
             for machine in world.machines.values():
-                machine.inbox.append(("m1", Message(Kind.RUMOURS, "m1", (rumour,))))
+                machine.inbox.append(("m1", Message(Kind.GOSSIP_UPDATES, "m1", (gossip_update,))))
             world.step()
             self.assertIn(State.DEAD, world.views("m0"))
             self.assert_all_alive(world, 5)

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.swim import Kind, Message, Rumour, State
-from kvtwist.core.swim.messages import ACCUSERS_MAX, RUMOURS_MAX
+from kvtwist.core.swim import GossipUpdate, Kind, Message, State
+from kvtwist.core.swim.messages import ACCUSERS_MAX, GOSSIP_UPDATES_MAX
 from kvtwist.errors import MalformedRequest
 from kvtwist.wire.codecs.swim_codec import MESSAGES_MAX, read_swim, write_swim
 from tests.wire.properties import examples
@@ -15,8 +15,8 @@ from tests.wire.properties import examples
 ANN = "a" * 32
 
 identities = st.binary(min_size=16, max_size=16).map(bytes.hex)
-rumours = st.builds(
-    Rumour,
+gossip_updates = st.builds(
+    GossipUpdate,
     identities,
     st.sampled_from(State),
     st.integers(0, (1 << 64) - 1),
@@ -26,7 +26,7 @@ messages = st.builds(
     Message,
     st.sampled_from(Kind),
     identities,
-    st.lists(rumours, max_size=RUMOURS_MAX).map(tuple),
+    st.lists(gossip_updates, max_size=GOSSIP_UPDATES_MAX).map(tuple),
 )
 
 
@@ -49,13 +49,13 @@ class SwimCodecTests(SynchronousTestCase):
 
     def test_limits(self) -> None:
         """W6: a member cannot send more than the limits allow."""
-        rumour = Rumour(ANN, State.SUSPECT, 1, (ANN,) * ACCUSERS_MAX)
-        full = Message(Kind.PING, ANN, (rumour,) * RUMOURS_MAX)
+        gossip_update = GossipUpdate(ANN, State.SUSPECT, 1, (ANN,) * ACCUSERS_MAX)
+        full = Message(Kind.PING, ANN, (gossip_update,) * GOSSIP_UPDATES_MAX)
         self.assertEqual(len(read_swim(write_swim([full] * MESSAGES_MAX))), MESSAGES_MAX)
-        accused = Rumour(ANN, State.SUSPECT, 1, (ANN,) * (ACCUSERS_MAX + 1))
+        accused = GossipUpdate(ANN, State.SUSPECT, 1, (ANN,) * (ACCUSERS_MAX + 1))
         for too_much in (
             [Message(Kind.PING, ANN)] * (MESSAGES_MAX + 1),
-            [Message(Kind.PING, ANN, (rumour,) * (RUMOURS_MAX + 1))],
+            [Message(Kind.PING, ANN, (gossip_update,) * (GOSSIP_UPDATES_MAX + 1))],
             [Message(Kind.PING, ANN, (accused,))],
         ):
             with self.assertRaises(MalformedRequest):

@@ -1,4 +1,4 @@
-"""Which rumour counts, and who hears it."""
+"""Which gossip update counts, and who hears it."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.swim import Rumour, State
-from kvtwist.core.swim.rotation import Rotation
-from kvtwist.core.swim.rumours import (
+from kvtwist.core.swim import GossipUpdate, State
+from kvtwist.core.swim.gossip_updates import (
     PLAUSIBLE_MAX,
     REFUTATIONS_PER_START,
-    RumourQueue,
+    GossipUpdateQueue,
     first_incarnation,
     merge,
 )
+from kvtwist.core.swim.rotation import Rotation
 
 ALIVE, SUSPECT, DEAD = State.ALIVE, State.SUSPECT, State.DEAD
 
 
-def rumour(state: State, incarnation: int, *accusers: str) -> Rumour:
-    return Rumour("a", state, incarnation, accusers)
+def gossip_update(state: State, incarnation: int, *accusers: str) -> GossipUpdate:
+    return GossipUpdate("a", state, incarnation, accusers)
 
 
 class MergeTests(SynchronousTestCase):
@@ -31,49 +31,52 @@ class MergeTests(SynchronousTestCase):
         """A higher incarnation counts. At the same one, dead counts more than suspect, and suspect
         more than alive."""
         for known, told, is_newer in (
-            (rumour(ALIVE, 1), rumour(ALIVE, 2), True),
-            (rumour(ALIVE, 1), rumour(SUSPECT, 1), True),
-            (rumour(ALIVE, 2), rumour(SUSPECT, 1), False),
-            (rumour(ALIVE, 2), rumour(DEAD, 1), False),
-            (rumour(SUSPECT, 1), rumour(ALIVE, 1), False),
-            (rumour(SUSPECT, 1), rumour(ALIVE, 2), True),
-            (rumour(SUSPECT, 1), rumour(DEAD, 1), True),
-            (rumour(DEAD, 1), rumour(ALIVE, 1), False),
-            (rumour(DEAD, 1), rumour(SUSPECT, 1), False),
-            (rumour(DEAD, 1), rumour(ALIVE, 2), True),
-            (rumour(DEAD, 1), rumour(DEAD, 2), True),
+            (gossip_update(ALIVE, 1), gossip_update(ALIVE, 2), True),
+            (gossip_update(ALIVE, 1), gossip_update(SUSPECT, 1), True),
+            (gossip_update(ALIVE, 2), gossip_update(SUSPECT, 1), False),
+            (gossip_update(ALIVE, 2), gossip_update(DEAD, 1), False),
+            (gossip_update(SUSPECT, 1), gossip_update(ALIVE, 1), False),
+            (gossip_update(SUSPECT, 1), gossip_update(ALIVE, 2), True),
+            (gossip_update(SUSPECT, 1), gossip_update(DEAD, 1), True),
+            (gossip_update(DEAD, 1), gossip_update(ALIVE, 1), False),
+            (gossip_update(DEAD, 1), gossip_update(SUSPECT, 1), False),
+            (gossip_update(DEAD, 1), gossip_update(ALIVE, 2), True),
+            (gossip_update(DEAD, 1), gossip_update(DEAD, 2), True),
         ):
             self.assertIs(merge(known, told), told if is_newer else known, (known, told))
 
     def test_any_order(self) -> None:
-        """Members that hear the same rumours in another order agree afterwards."""
-        rumours = [rumour(state, number) for state in (ALIVE, SUSPECT, DEAD) for number in (1, 2)]
-        for order in permutations(rumours):
-            known = rumour(ALIVE, 0)
+        """Members that hear the same gossip updates in another order agree afterwards."""
+        gossip_updates = [
+            gossip_update(state, number) for state in (ALIVE, SUSPECT, DEAD) for number in (1, 2)
+        ]
+        for order in permutations(gossip_updates):
+            known = gossip_update(ALIVE, 0)
             for told in order:
                 known = merge(known, told)
-            self.assertEqual(known, rumour(DEAD, 2))
+            self.assertEqual(known, gossip_update(DEAD, 2))
 
     def test_confirmations(self) -> None:
         """Each accuser counts once, and three are enough."""
-        known = merge(rumour(SUSPECT, 1, "b"), rumour(SUSPECT, 1, "b", "c"))
+        known = merge(gossip_update(SUSPECT, 1, "b"), gossip_update(SUSPECT, 1, "b", "c"))
         self.assertEqual(known.accusers, ("b", "c"))
-        self.assertIs(merge(known, rumour(SUSPECT, 1, "c")), known)
-        known = merge(known, rumour(SUSPECT, 1, "d", "e"))
+        self.assertIs(merge(known, gossip_update(SUSPECT, 1, "c")), known)
+        known = merge(known, gossip_update(SUSPECT, 1, "d", "e"))
         self.assertEqual(known.accusers, ("b", "c", "d"))
 
     def test_refuted_accusers_do_not_count(self) -> None:
         """A suspicion of a later incarnation begins with its own accusers."""
-        known = merge(rumour(SUSPECT, 1, "b", "c"), rumour(SUSPECT, 2, "d"))
+        known = merge(gossip_update(SUSPECT, 1, "b", "c"), gossip_update(SUSPECT, 2, "d"))
         self.assertEqual(known.accusers, ("d",))
 
     def test_highest_number(self) -> None:
-        """W3: after a rumour with the highest possible incarnation, there are still higher ones."""
-        known = merge(rumour(ALIVE, 1), rumour(DEAD, (1 << 63) - 1))
-        self.assertEqual(known, rumour(DEAD, PLAUSIBLE_MAX))
-        known = merge(known, rumour(DEAD, (1 << 63) - 1))
-        self.assertEqual(known, rumour(DEAD, PLAUSIBLE_MAX + REFUTATIONS_PER_START))
-        self.assertEqual(merge(known, rumour(ALIVE, known.incarnation + 1)).state, ALIVE)
+        """W3: after a gossip update with the highest possible incarnation, there are still higher
+        ones."""
+        known = merge(gossip_update(ALIVE, 1), gossip_update(DEAD, (1 << 63) - 1))
+        self.assertEqual(known, gossip_update(DEAD, PLAUSIBLE_MAX))
+        known = merge(known, gossip_update(DEAD, (1 << 63) - 1))
+        self.assertEqual(known, gossip_update(DEAD, PLAUSIBLE_MAX + REFUTATIONS_PER_START))
+        self.assertEqual(merge(known, gossip_update(ALIVE, known.incarnation + 1)).state, ALIVE)
 
     def test_next_start(self) -> None:
         """W3: a member begins above all that was said about it before its start."""
@@ -81,11 +84,11 @@ class MergeTests(SynchronousTestCase):
 
 
 class QueueTests(SynchronousTestCase):
-    """`RumourQueue`."""
+    """`GossipUpdateQueue`."""
 
     def test_order(self) -> None:
         """News come first. Then each member has its turn."""
-        queue = RumourQueue()
+        queue = GossipUpdateQueue()
         for identity in "abc":
             queue.add(identity)
         self.assertEqual(queue.take(2, repeats=2), ["c", "b"])
@@ -96,7 +99,7 @@ class QueueTests(SynchronousTestCase):
 
     def test_news_again(self) -> None:
         """W6: a member is in the queue once, however much is said about it."""
-        queue = RumourQueue()
+        queue = GossipUpdateQueue()
         for _ in range(5):
             queue.add("a")
         self.assertEqual(queue.take(9, repeats=2), ["a"])

@@ -1,13 +1,13 @@
-"""Which rumour counts, and how often it is repeated.
+"""Which gossip update counts, and how often it is repeated.
 
 **Incarnations.** Each member has a number that only it can raise. It does so at each start, and to
-refute a rumour that it is suspect or dead. So of two rumours about a member, the one with the
-higher incarnation is newer. If these are equal, dead overrides suspect, and suspect overrides
-alive. `merge` is this rule. All nodes come to the same result, in whatever order the rumours
-arrive.
+refute a gossip update that it is suspect or dead. So of two gossip updates about a member, the one
+with the higher incarnation is newer. If these are equal, dead overrides suspect, and suspect
+overrides alive. `merge` is this rule. All nodes come to the same result, in whatever order the
+gossip updates arrive.
 
 The incarnation is made from the count of starts, which is on the disk of the member. So a member
-that was declared dead begins above that rumour when it starts again (W3).
+that was declared dead begins above that gossip update when it starts again (W3).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import replace
 from math import ceil, log10
 from typing import Final
 
-from kvtwist.core.swim.messages import ACCUSERS_MAX, Rumour, State
+from kvtwist.core.swim.messages import ACCUSERS_MAX, GossipUpdate, State
 
 REFUTATIONS_PER_START: Final = 1 << 20
 PLAUSIBLE_MAX: Final = 1 << 52
@@ -30,11 +30,11 @@ def first_incarnation(start_count: int) -> int:
     return start_count * REFUTATIONS_PER_START
 
 
-def merge(known: Rumour, told: Rumour) -> Rumour:
-    """Return the rumour that counts: *known* itself if *told* has nothing new.
+def merge(known: GossipUpdate, told: GossipUpdate) -> GossipUpdate:
+    """Return the gossip update that counts: *known* itself if *told* has nothing new.
 
-    The incarnation of *known* rises even if its state stays the same. Otherwise a late rumour from
-    between the two could revive a dead member.
+    The incarnation of *known* rises even if its state stays the same. Otherwise a late gossip
+    update from between the two could revive a dead member.
     """
     told = plausible(known, told)
     if told.rank > known.rank:
@@ -45,22 +45,23 @@ def merge(known: Rumour, told: Rumour) -> Rumour:
     return known if accusers == known.accusers else replace(known, accusers=accusers)
 
 
-def plausible(known: Rumour, told: Rumour) -> Rumour:
+def plausible(known: GossipUpdate, told: GossipUpdate) -> GossipUpdate:
     """Limit the incarnation of *told* (W3).
 
-    A false rumour with the highest possible number could never be refuted. Above `PLAUSIBLE_MAX`,
-    each rumour raises the incarnation by one start at most, so there is always a higher one.
+    A false gossip update with the highest possible number could never be refuted. Above
+    `PLAUSIBLE_MAX`, each gossip update raises the incarnation by one start at most, so there is
+    always a higher one.
     """
     highest = max(known.incarnation + REFUTATIONS_PER_START, PLAUSIBLE_MAX)
     return told if told.incarnation <= highest else replace(told, incarnation=highest)
 
 
 def repeats(members: int) -> int:
-    """How often each member repeats a rumour, so that it reaches all (SWIM, 4.1)."""
+    """How often each member repeats a gossip update, so that it reaches all (SWIM, 4.1)."""
     return REPEATS * ceil(log10(members + 1))
 
 
-class RumourQueue:
+class GossipUpdateQueue:
     """The members about whom this node has news. New ones come first, then those that were told
     least recently.
 
