@@ -18,7 +18,7 @@ has no events.
 ``suspect``
     ``member`` answers no ping, according to the ``accusers``: see `kvtwist.core.swim`.
 ``dead``
-    ``member``, which was suspect, has not contradicted in time. ``accusers``: as for "suspect".
+    ``member``, which was suspect, has not refuted that in time. ``accusers``: as for "suspect".
 ``contradicted``
     ``member``, which was suspect or dead, says that it is alive.
 ``role``

@@ -151,7 +151,7 @@ class NodeEvents:
         """:param state: "suspect" or "dead"."""
         self.add(state, member=member, accusers=[*accusers])
 
-    def member_contradicted(self, member: str) -> None:
+    def member_refuted(self, member: str) -> None:
         """*member* was accused, and is alive."""
         self.add("contradicted", member=member)
 

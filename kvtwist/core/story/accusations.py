@@ -15,7 +15,7 @@ from kvtwist.core.words import names
 
 LATE_SECONDS: Final = 1.0
 """Gossip reaches all members in this time, and a new suspicion needs longer. So an accusation that
-comes so soon after a contradiction is an old one."""
+comes so soon after a refutation is an old one."""
 RESTART_SECONDS: Final = 3.0
 """A member that was started again needs about so long to hear that it is accused, and to answer."""
 
@@ -43,7 +43,7 @@ class Accusation(Episode):
         )
 
 
-class Contradiction(Episode):
+class Refutation(Episode):
     """Members that were suspect or dead are alive."""
 
     kind = "contradicted"
@@ -67,7 +67,7 @@ class Accusations:
         self._episodes = episodes
         self._accused: dict[str, Accusation] = {}
         self._trusted_until: dict[str, float] = {}
-        self._contradictions: dict[str, Contradiction] = {}
+        self._refutations: dict[str, Refutation] = {}
 
     def accused(self, event: Event, accusers: Iterable[str]) -> None:
         """A member is suspect or dead."""
@@ -84,13 +84,13 @@ class Accusations:
             accusation.accusers.setdefault(member, set()).update(accusers)
             self._accused[member] = accusation
 
-    def contradicted(self, event: Event) -> None:
+    def refuted(self, event: Event) -> None:
         """A member is neither suspect nor dead any more."""
         member = event.fields["member"]
         if self._accused.pop(member, None) is not None:
             self._trusted_until[member] = event.at_seconds + LATE_SECONDS
-            self._contradictions[member] = self._episodes.grow(Contradiction(event.at_seconds))
-            self._contradictions[member].members.add(member)
+            self._refutations[member] = self._episodes.grow(Refutation(event.at_seconds))
+            self._refutations[member].members.add(member)
 
     def started(self, member: str, at_seconds: float) -> None:
         """A member was started again. The story says so, and that is enough."""
@@ -99,7 +99,7 @@ class Accusations:
             RESTART_SECONDS if was_accused else LATE_SECONDS
         )
         # Its own events can come after those of the others: the reader has to connect again.
-        told = self._contradictions.pop(member, None)
+        told = self._refutations.pop(member, None)
         if told is not None and told.last_seconds > at_seconds - LATE_SECONDS:
             told.members.discard(member)
             self._episodes.changed(told)

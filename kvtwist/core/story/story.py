@@ -59,7 +59,7 @@ class Story:
             "alive": self._alive,
             "suspect": self._accused,
             "dead": self._accused,
-            "contradicted": self._accusations.contradicted,
+            "contradicted": self._accusations.refuted,
             "role": self._role,
             "hand_over": self._leaders.hand_over,
             "membership": self._membership,

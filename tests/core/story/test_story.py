@@ -36,7 +36,7 @@ class Events:
         accusers = [f"node-{each}" for each in by]
         self.add(at_seconds, node, kind, member=f"node-{member}", accusers=accusers)
 
-    def contradicted(self, at_seconds: float, node: str, member: str) -> None:
+    def refuted(self, at_seconds: float, node: str, member: str) -> None:
         self.add(at_seconds, node, "contradicted", member=f"node-{member}")
 
     def leads(self, at_seconds: float, node: str, term: int, *partitions: int) -> None:
@@ -162,9 +162,9 @@ class StoryTests(SynchronousTestCase):
         events.accused(25.1, "1", "dead", "2", by="13")
         events.accused(28.0, "4", "suspect", "2", by="3")
         events.alive(30.0, "12", "32")
-        events.contradicted(30.2, "1", "2")
+        events.refuted(30.2, "1", "2")
         events.accused(30.3, "4", "suspect", "2", by="3")
-        events.contradicted(30.4, "3", "2")
+        events.refuted(30.4, "3", "2")
         self.assertEqual(
             events.texts(32.0),
             [
@@ -193,11 +193,11 @@ class StoryTests(SynchronousTestCase):
         events = founded()
         for member in "23":
             events.accused(21.0, "1", "suspect", member, by="1")
-        events.contradicted(23.1, "1", "2")
+        events.refuted(23.1, "1", "2")
         for member in "23":
             events.add(23.0, member, "started", how="back")
         events.accused(24.5, "1", "dead", "3", by="1")
-        events.contradicted(24.6, "1", "3")
+        events.refuted(24.6, "1", "3")
         self.assertNotRegex(" ".join(events.texts(26.0)), "refuted|dead")
 
     def test_known_reasons(self) -> None:
@@ -207,7 +207,7 @@ class StoryTests(SynchronousTestCase):
         events.accused(21.0, "1", "suspect", "2", by="1")
         events.accused(21.0, "1", "suspect", "3", by="1")
         events.add(23.0, "3", "started", how="back")
-        events.contradicted(23.1, "1", "3")
+        events.refuted(23.1, "1", "3")
         self.assertEqual(
             events.texts(25.0),
             [
