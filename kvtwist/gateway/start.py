@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.bootstrap import GatewayRules
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.gateway.records import ExternalRecords
 from kvtwist.node.membership.bootstrap import OnFatalError
@@ -67,7 +67,7 @@ class GatewayStart:
                     _log.warn("{me} waits: {error}", me=self._cluster.me.name, error=error)
             await deferLater(self._reactor, PAUSE_SECONDS, lambda: None)
         engine = self._records.engine_name
-        record = FoundingRecord((self._cluster.me,), self._settings, engine, cluster_id)
+        record = BootstrapRecord((self._cluster.me,), self._settings, engine, cluster_id)
         arrive(self._cluster, self._rules, record.topology())
 
     def _failed(self, failure: Failure) -> None:

@@ -234,7 +234,7 @@ def _cluster(
             me,
             peers,
             config.settings,
-            record=saved.founding if saved is not None else None,
+            record=saved.bootstrap_record if saved is not None else None,
             restored=restored.tagged_digest if restored else "",
             data_dir=str(config.data_dir),
             waits=config.bootstrap_wait_seconds > 0,

@@ -36,7 +36,7 @@ CLIENT = "client"
 CLIENT_IP = "127.0.1.1"
 """All machines have loopback addresses, so that no program needs a certificate."""
 STEP_SECONDS = 0.01
-FOUNDING_SECONDS_MAX = 30.0
+BOOTSTRAP_SECONDS_MAX = 30.0
 RESULT_SECONDS_MAX = 60.0
 
 _ASYNCIO_ERRORS = ("await wasn't used with future", "no running event loop", "Task got bad yield")
@@ -94,11 +94,11 @@ class SimulatedCluster:
             machine.start()
         title = f"A simulated cluster, seed {seed}"
         self._recorder = Recorder([*self._machines.values()], self._network, title, CLIENT_IP)
-        if not self._wait_for(self._is_ready, FOUNDING_SECONDS_MAX):
+        if not self._wait_for(self._is_ready, BOOTSTRAP_SECONDS_MAX):
             states = self._states()
             self.close()
             raise TimeoutError(
-                f"not ready after {FOUNDING_SECONDS_MAX:g} virtual seconds: {states}"
+                f"not ready after {BOOTSTRAP_SECONDS_MAX:g} virtual seconds: {states}"
             )
 
     def __enter__(self) -> Self:

@@ -11,8 +11,8 @@ from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import (
     SPREAD,
+    BootstrapRecord,
     ClusterSettings,
-    FoundingRecord,
     Member,
     Topology,
     check_name,
@@ -77,7 +77,7 @@ def read_view(answer: Arguments) -> BootstrapView:
         founders=tuple(parse_address(text) for text in answer["founders"]),
         settings=settings,
         cluster_id=answer["cluster_id"],
-        record=FoundingRecord(members, settings) if answer["founded"] else None,
+        record=BootstrapRecord(members, settings) if answer["founded"] else None,
         restored=restored,
     )
 
@@ -115,8 +115,8 @@ def write_topology(
         "suspects": suspects or None,
         "placement": rows,
         "leaders": [index[name] + 1 if name else 0 for name in leaders],
-        "engine": topology.founding.engine or None,
-        "reserves_versions": bool(topology.founding.engine) or None,
+        "engine": topology.bootstrap_record.engine or None,
+        "reserves_versions": bool(topology.bootstrap_record.engine) or None,
     }
 
 

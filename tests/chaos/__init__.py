@@ -15,7 +15,7 @@ The modules:
 * `verdict` checks a history, and `evidence` saves it.
 * `remains` compares the disks of the stopped nodes.
 * `report` collects all results, and tells whether the run was valid; pure.
-* `campaign` is one run, from the founding of the cluster to the verdict. `node_campaign` has what
+* `campaign` is one run, from the bootstrap of the cluster to the verdict. `node_campaign` has what
   only nodes need, and `gateways` what only gateways over etcd or PostgreSQL need.
 
 The same seed gives the same schedule, but real processes behave differently each time. So look for

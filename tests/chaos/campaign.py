@@ -1,4 +1,4 @@
-"""One run, from the founding of the cluster to the verdict."""
+"""One run, from the bootstrap of the cluster to the verdict."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, SHARED, Origin, first_group, group_of
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member, Topology
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member, Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.commands import Write, encode
 from kvtwist.core.state.operations import Put
@@ -115,7 +115,7 @@ class LayoutTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         members = tuple(Member(f"node-{at}", f"{at:032x}", Address("", at)) for at in (1, 2, 3))
-        self.each = FoundingRecord(members, ClusterSettings(partitions=2, durable=True)).topology()
+        self.each = BootstrapRecord(members, ClusterSettings(partitions=2, durable=True)).topology()
         groups = {id: self.each.groups[id] for id in (META, SHARED)}
         self.one = replace(self.each, epoch=2, groups=groups, origin=Origin(2, 5, 1, (1, 2, 3)))
 
@@ -161,7 +161,7 @@ class MisplacedTests(SynchronousTestCase):
         """Each node must have the groups that the latest map gives it, and no others."""
         members = tuple(Member(f"node-{at}", f"{at:032x}", Address("", at)) for at in (1, 2))
         settings = ClusterSettings(partitions=1, replicas=1, durable=True)
-        first = FoundingRecord(members, settings).topology()
+        first = BootstrapRecord(members, settings).topology()
         data = group_of(0)
         rows = [first_group(META, ["node-1"]), first_group(data, ["node-2"])]
         later = replace(first, epoch=2, groups={row.id: row for row in rows})

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import LOOPBACK, Address
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.core.raft import Configuration, Entry, EntryKind, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.commands import Command, OpenSession, Write, encode
 from kvtwist.core.state.operations import Put
@@ -299,8 +299,8 @@ class DirectoryTests(Directories):
         self.path = self.new_directory()
         directory = self.started()
         members = (Member("a", "1" * 32, Address(LOOPBACK, 1)),)
-        founding = FoundingRecord(members, ClusterSettings(partitions=4, durable=True))
-        directory.save_first_map(founding.topology())
+        bootstrap = BootstrapRecord(members, ClusterSettings(partitions=4, durable=True))
+        directory.save_first_map(bootstrap.topology())
         fill(directory.engine)
         directory.watermarks.raise_to({group: Watermark(1, 4, 1, LAST) for group in GROUPS})
         directory.close()

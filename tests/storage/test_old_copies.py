@@ -10,7 +10,7 @@ from shutil import copytree
 
 from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.cluster.groups import VOTER, WantedReplica, group_of
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.core.raft import HardState, Ready
 from kvtwist.errors import StoreDamaged
 from kvtwist.node.replication.driving.recovery import ReplicaRecovery
@@ -35,7 +35,7 @@ class OldCopyTests(Directories):
         self.path = self.new_directory()
         settings = ClusterSettings(partitions=1, durable=True)
         members = (Member(NAME, IDENTITY, Address(LOOPBACK, 1)),)
-        self.topology = FoundingRecord(members, settings).topology()
+        self.topology = BootstrapRecord(members, settings).topology()
         self.directory = DataDirectory(self.path, RocksEngine, NAME, IDENTITY)
         self.addCleanup(lambda: self.directory.close())
         self.directory.save_first_map(self.topology)

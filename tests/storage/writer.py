@@ -92,7 +92,7 @@ class Writer:
         events = NodeEvents(self._clock, NAME, time.monotonic)
         me = Member(NAME, IDENTITY, Address("127.0.0.1", 1))
         settings, saved = ClusterSettings(partitions=PARTITIONS, durable=True), directory.topology
-        rules = BootstrapRules(me, (), settings, saved and saved.founding)
+        rules = BootstrapRules(me, (), settings, saved and saved.bootstrap_record)
         self._cluster = Cluster(me, (), rules, saved=saved, save_first_map=directory.save_first_map)
         handshakes = Handshakes(self._cluster, 0)
         timeouts, greet = Timeouts(self._clock, time.monotonic), handshakes.own

@@ -213,7 +213,7 @@ class StatusTests(DurableCase):
         self.assertEqual(get(self.cluster, 1, "/status.json")[0], 403)
 
     def test_not_founded(self) -> None:
-        """A node says who is missing before the founding."""
+        """A node says who is missing before the bootstrap."""
         cluster = DurableCluster(3, 4)
         cluster.start_node(1, http=Address(ip_of(1), HTTP_PORT))
         cluster.run(1.0)

@@ -72,7 +72,7 @@ class IncompatibilityTests(SynchronousTestCase):
         """Nodes of one cluster accept each other."""
         self.assertIsNone(incompatibility(MINE, THEIRS))
 
-    def test_before_the_founding(self) -> None:
+    def test_before_the_bootstrap(self) -> None:
         """Nodes without a cluster accept each other, and those of a cluster accept them."""
         unfounded = replace(THEIRS, cluster_id="")
         self.assertIsNone(incompatibility(MINE, unfounded))

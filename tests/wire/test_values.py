@@ -8,13 +8,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapView
-from kvtwist.core.cluster.topology import LOST, ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import LOST, BootstrapRecord, ClusterSettings, Member
 from kvtwist.errors import ConfigurationError, OutcomeUnknown
 from kvtwist.wire.values import read_topology, read_view, write_topology, write_view
 
 ME = Member("node-1", "1" * 32, Address("10.0.0.1", 8001))
 SETTINGS = ClusterSettings(partitions=16, durable=True)
-RECORD = FoundingRecord((ME,), SETTINGS)
+RECORD = BootstrapRecord((ME,), SETTINGS)
 VIEWS = [
     BootstrapView(ME, (ME.address,), SETTINGS),
     BootstrapView(ME, (ME.address,), SETTINGS, restored="ab" * 32),

@@ -27,8 +27,8 @@ from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from kvtwist.core.cluster.groups import Group, Origin, WantedReplica, partition_of_group
 from kvtwist.core.cluster.topology import (
     SPREAD,
+    BootstrapRecord,
     ClusterSettings,
-    FoundingRecord,
     Member,
     Topology,
 )
@@ -53,7 +53,7 @@ def encode(topology: Topology) -> bytes:
         "format": _FORMAT,
         "cluster_version": topology.cluster_version,
         "founding": {
-            "members": [_member_row(member) for member in topology.founding.members],
+            "members": [_member_row(member) for member in topology.bootstrap_record.members],
             "settings": asdict(topology.settings),
         },
         "members": [
@@ -104,10 +104,13 @@ def _decode(data: bytes, epoch: int, is_partial: bool) -> Topology:
             fields = _known_parts(fields)
         else:
             _check_known("version", fields["cluster_version"], CLUSTER_VERSION)
-        founding = fields["founding"]
+        bootstrap_record = fields["founding"]
         groups = [_group(*each) for each in fields["groups"]]
         return Topology(
-            FoundingRecord(_members(founding["members"]), ClusterSettings(**founding["settings"])),
+            BootstrapRecord(
+                _members(bootstrap_record["members"]),
+                ClusterSettings(**bootstrap_record["settings"]),
+            ),
             epoch,
             members=_members(fields["members"]),
             groups={group.id: group for group in groups},
@@ -134,15 +137,17 @@ def _check_known(what: str, found: int, known: int) -> None:
 
 
 def _known_parts(fields: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Drop the founding settings and the columns that `encode` does not write."""
+    """Drop the bootstrap settings and the columns that `encode` does not write."""
 
     def cut(rows: Sequence[Sequence[Any]], columns: int) -> list[Sequence[Any]]:
         return [row[:columns] for row in rows]
 
-    founding = fields["founding"]
-    settings = {name: founding["settings"][name] for name in ClusterSettings.__dataclass_fields__}
+    bootstrap_record = fields["founding"]
+    settings = {
+        name: bootstrap_record["settings"][name] for name in ClusterSettings.__dataclass_fields__
+    }
     known = {
-        "founding": {"members": cut(founding["members"], 3), "settings": settings},
+        "founding": {"members": cut(bootstrap_record["members"], 3), "settings": settings},
         "members": cut(fields["members"], 5),
         "groups": [[*row[:3], cut(row[3], 3), row[4]] for row in fields["groups"]],
     }

@@ -7,7 +7,7 @@ questions:
 * which members own and hold a partition?
 
 A topology never changes. If the cluster changes, there is a new topology with a higher epoch.
-Founders compute the first one (`FoundingRecord.topology`). After that, nodes compute no placement:
+Founders compute the first one (`BootstrapRecord.topology`). After that, nodes compute no placement:
 the groups in the map are the placement. `kvtwist.core.cluster.meta` has its bytes.
 """
 
@@ -165,7 +165,7 @@ class ClusterSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class FoundingRecord:
+class BootstrapRecord:
     """The members and settings that all founders agreed on. Its hash is the cluster's id.
 
     :ivar members: sorted by name.
@@ -240,7 +240,7 @@ def _zones_in_turn(zones: Mapping[str, str]) -> list[str]:
 class Topology:
     """The map: the members, and the replicas that are wanted of each group.
 
-    :ivar founding: the members and settings at the start.
+    :ivar bootstrap_record: the members and settings at the start.
     :ivar epoch: its version. A new cluster has epoch 1.
     :ivar members: sorted by name.
     :ivar groups: by id.
@@ -264,7 +264,7 @@ class Topology:
     :ivar placement: the members that hold each partition. The first should lead it.
     """
 
-    founding: FoundingRecord
+    bootstrap_record: BootstrapRecord
     epoch: int
     members: tuple[Member, ...]
     groups: Mapping[int, Group]
@@ -292,7 +292,7 @@ class Topology:
         object.__setattr__(self, "is_shared", count > 1 and group_of(1) not in self.groups)
         groups = [self.row_of(number) for number in range(count)]
         rows = [tuple(dict.fromkeys((*self._preferred(each), *each.members))) for each in groups]
-        object.__setattr__(self, "cluster_id", self.founding.cluster_id)
+        object.__setattr__(self, "cluster_id", self.bootstrap_record.cluster_id)
         object.__setattr__(self, "placement", Placement(tuple(rows)))
 
     def row_of(self, partition: int) -> Group:
@@ -344,7 +344,7 @@ class Topology:
 
     @property
     def settings(self) -> ClusterSettings:
-        return self.founding.settings
+        return self.bootstrap_record.settings
 
     @property
     def active_members(self) -> tuple[Member, ...]:
@@ -372,7 +372,7 @@ class Topology:
     def first_voters(self, group: int) -> tuple[int, ...]:
         """The voters of a group when the cluster was founded. Its log, or a snapshot, has all later
         changes."""
-        members = len(self.founding.members)
+        members = len(self.bootstrap_record.members)
         count = meta_voters(members) if group == META else min(self.settings.replicas, members)
         return tuple(range(1, count + 1))
 

@@ -15,6 +15,7 @@ from kvtwist.core.story.leaders import Leaders
 from kvtwist.core.story.moves import Memberships
 from kvtwist.core.story.silences import Silences
 from kvtwist.core.story.troubles import (
+    Bootstrap,
     Copies,
     CpuShareChange,
     DiskEpisode,
@@ -22,7 +23,6 @@ from kvtwist.core.story.troubles import (
     DiskSpeedChange,
     DroppedEpisode,
     FailedCopies,
-    Founding,
     Joining,
     LayoutSwitch,
     LinkSpeedChange,
@@ -126,7 +126,7 @@ class Story:
         self._accusations.started(event.node, event.at_seconds)
         self._silences.started(event.node, event.at_seconds, is_back=how in ("back", "empty"))
         if how == "founded":
-            self._episodes.grow(Founding(event.at_seconds))
+            self._episodes.grow(Bootstrap(event.at_seconds))
         elif how == "joined":
             self._silences.joined(event.node)
             joining = self._episodes.grow(Joining(event.at_seconds))

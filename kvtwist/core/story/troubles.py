@@ -12,7 +12,7 @@ from kvtwist.core.words import duration, names, partitions, read_rate, size
 REASON_CHARACTERS_MAX: Final = 300
 
 
-class Founding(Episode):
+class Bootstrap(Episode):
     """The cluster was founded. The events of some founders may be missing."""
 
     kind = "started"

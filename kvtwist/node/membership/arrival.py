@@ -70,7 +70,7 @@ class Arrival:
             ("replicas", REPLICAS_DEFAULT, "kvcli cluster set replicas changes that"),
         ):
             wanted = getattr(self._config.settings, option)
-            actual = getattr(topology.founding.settings, option)
+            actual = getattr(topology.bootstrap_record.settings, option)
             if wanted not in (default, actual):
                 _log.warn(
                     "--{option}={wanted} is ignored: the cluster was bootstrapped with {actual}, "
@@ -86,7 +86,7 @@ class Arrival:
         if self._is_back:
             return "back"
         identity = self._cluster.me.identity
-        if any(member.identity == identity for member in topology.founding.members):
+        if any(member.identity == identity for member in topology.bootstrap_record.members):
             return "founded"
         # No node can join a cluster in memory. But a member gets a new identity at each start.
         return "joined" if topology.settings.durable else "empty"

@@ -36,7 +36,7 @@ class Cluster:
     :param zone: of this node. If it is empty, the map keeps the one that it has.
     :param saved: the map in the data directory; ``None`` if there is none.
     :param save_first_map: saves the first map durably. It returns before any other node learns of
-        the founding.
+        the bootstrap.
     :param first_policy: for the first map. All founders have the same, from the same backup.
     :param rolled_back: the evidence that its data directory is an old copy, if it is one. The node
         then joins with a new identity.

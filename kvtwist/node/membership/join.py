@@ -45,7 +45,7 @@ def arrive(cluster: Cluster, rules: JoinRules, topology: Topology) -> None:
     :raises StorageError: when the map cannot be saved.
     """
     cluster.save_first_map(topology)
-    rules.accept(topology.founding)
+    rules.accept(topology.bootstrap_record)
     cluster.advance()
 
 

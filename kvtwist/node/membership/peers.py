@@ -33,7 +33,7 @@ class Peers:
     :ivar on_refusal: called when a handshake on any link ends with one.
     :ivar on_handshake: called with the peer's, before any request uses a new connection.
 
-    The *control* link carries short and urgent messages: the founding, node heartbeats, most Raft
+    The *control* link carries short and urgent messages: the bootstrap, node heartbeats, most Raft
     messages. The *bulk* link carries what may be large: forwarded requests and long Raft entries.
     So a large message never delays a node heartbeat.
     """

@@ -8,7 +8,7 @@ When the reserved places are taken too, the node closes a connection that has no
 takes the IP address with the most of them, and closes its oldest one. So idle connections never
 keep a member out.
 
-A member is recognized by the address in its `Hello`, because before the founding nothing else is
+A member is recognized by the address in its `Hello`, because before the bootstrap nothing else is
 known of it.
 
 A tunnel takes two places. All tunnels together take half of the places at most: one that arrives

@@ -27,7 +27,7 @@ from kvtwist.wire.commands.common import (
 
 
 class GetBootstrapState(amp.Command):
-    """Ask a node how far it is with founding the cluster
+    """Ask a node how far it is with the bootstrap of the cluster
     (`kvtwist.core.cluster.bootstrap.BootstrapView`).
 
     The answer has the node's name, identity, address and settings, and:

@@ -53,8 +53,8 @@ class EventsTests(CommandTestCase):
         """One object on each line, with its details."""
         self.cluster.run(6.0)
         _, console = self.run_command(events, *self.options(), as_json=True)
-        founding, election = map(json.loads, console.out.splitlines())
-        self.assertEqual(founding["text"], "The cluster was bootstrapped.")
+        bootstrap, election = map(json.loads, console.out.splitlines())
+        self.assertEqual(bootstrap["text"], "The cluster was bootstrapped.")
         self.assertEqual((election["kind"], len(election["details"])), ("election", 8))
         self.assertRegex(election["time"], r"^2027-01-1\dT\d\d:\d\d:\d\d\.\d{3}[+-]\d\d:\d\d$")
 

@@ -22,11 +22,11 @@ from tests.cli.test_commands import PEERS
 def later(data):
     """The same map with a higher version, and an addition wherever one can be."""
     fields = json.loads(data) | {"cluster_version": CLUSTER_VERSION + 1, "origin": [1, 1, 1, []]}
-    founding, groups = fields["founding"], fields["groups"]
-    for each in (fields, fields["settings"], founding, founding["settings"]):
+    bootstrap, groups = fields["founding"], fields["groups"]
+    for each in (fields, fields["settings"], bootstrap, bootstrap["settings"]):
         each["new"] = {}
     replicas = [each for group in groups for each in group[3]]
-    for row in (*fields["members"], *founding["members"], *groups, *replicas, fields["origin"]):
+    for row in (*fields["members"], *bootstrap["members"], *groups, *replicas, fields["origin"]):
         row.append("new")
     return json.dumps(fields).encode()
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from kvtwist.cli.local import local
 from kvtwist.cli.local.old_data import nodes_to_start
 from kvtwist.core.address import LOOPBACK, Address
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.storage.directory import DataDirectory, put_map, read_map
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import MAP
@@ -43,7 +43,7 @@ class OldDataTests(CommandLineTestCase):
         members = tuple(
             Member(name, f"{at:032x}", addresses[name]) for at, name in enumerate(addresses)
         )
-        record = FoundingRecord(members, ClusterSettings(partitions=partitions))
+        record = BootstrapRecord(members, ClusterSettings(partitions=partitions))
         for member in members:
             path = Path(f"{member.name}.kvtwist")
             with closing(DataDirectory(path, RocksEngine, member.name, member.identity)) as kept:

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules, BootstrapView
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.errors import ConfigurationError
 from tests.seeds import scaled
 
@@ -49,7 +49,7 @@ def ask(one: BootstrapRules, other: BootstrapRules) -> None:
     one.receive_view(other.me.address, other.view())
 
 
-def found(nodes: Sequence[BootstrapRules]) -> FoundingRecord:
+def found(nodes: Sequence[BootstrapRules]) -> BootstrapRecord:
     """Let all nodes ask each other until they have a record."""
     for _ in range(3):
         for one in nodes:
@@ -67,7 +67,7 @@ class FoundTests(SynchronousTestCase):
     def test_lone_founder(self) -> None:
         """A single node forms a cluster at once."""
         alone = founder(1, 1)
-        self.assertEqual(alone.record, FoundingRecord((member(1),), ClusterSettings()))
+        self.assertEqual(alone.record, BootstrapRecord((member(1),), ClusterSettings()))
         self.assertEqual(alone.waiting_for(), ())
         self.assertEqual(alone.others, ())
 
@@ -78,7 +78,7 @@ class FoundTests(SynchronousTestCase):
         self.assertIsNone(one.record)
         self.assertEqual(
             one.view().cluster_id,
-            FoundingRecord((member(1), member(2)), ClusterSettings()).cluster_id,
+            BootstrapRecord((member(1), member(2)), ClusterSettings()).cluster_id,
         )
         ask(two, one)
         self.assertIsNotNone(two.record)
@@ -88,7 +88,7 @@ class FoundTests(SynchronousTestCase):
     def test_three_in_any_order(self) -> None:
         """Three nodes form the same cluster, whatever the order of their questions."""
         pairs = [(one, other) for one in range(3) for other in range(3) if one != other]
-        expected = FoundingRecord((member(1), member(2), member(3)), ClusterSettings())
+        expected = BootstrapRecord((member(1), member(2), member(3)), ClusterSettings())
         for order in permutations(pairs):
             nodes = founders(3)
             for one, other in order * 3:
@@ -139,7 +139,7 @@ class FoundTests(SynchronousTestCase):
         for part in ("10.0.0.1:8001, 10.0.0.2:8001", "10.0.0.3:8001", "--peers", "--advertise"):
             self.assertIn(part, message)
 
-    def test_restart_before_the_founding(self) -> None:
+    def test_restart_before_the_bootstrap(self) -> None:
         """If a founder restarts early, the record has its new identity."""
         one, two = founders(2)
         ask(two, one)
@@ -169,7 +169,7 @@ class FoundTests(SynchronousTestCase):
         newcomer = founder(2, 2, start=2)
         ask(newcomer, founder(1, 2, start=2))
         ask(nodes[0], newcomer)
-        other = FoundingRecord((member(1), member(2, 2)), ClusterSettings())
+        other = BootstrapRecord((member(1), member(2, 2)), ClusterSettings())
         nodes[0].receive_view(
             address_of(2),
             BootstrapView(member(2, 2), tuple(addresses(2)), ClusterSettings(), "", other),
@@ -199,7 +199,7 @@ class ViewTests(SynchronousTestCase):
         ask(one, three)
         self.assertEqual(
             one.view().cluster_id,
-            FoundingRecord((member(1), member(2), member(3)), ClusterSettings()).cluster_id,
+            BootstrapRecord((member(1), member(2), member(3)), ClusterSettings()).cluster_id,
         )
         self.assertIsNone(one.view().record)
 
@@ -373,13 +373,13 @@ class WaitingForTests(SynchronousTestCase):
 class JoinTests(SynchronousTestCase):
     """A node that finds an existing cluster."""
 
-    def record(self, size: int = 3) -> FoundingRecord:
+    def record(self, size: int = 3) -> BootstrapRecord:
         """The record of a cluster of node-1 to node-*size*."""
-        return FoundingRecord(
+        return BootstrapRecord(
             tuple(member(number) for number in range(1, size + 1)), ClusterSettings()
         )
 
-    def answer(self, record: FoundingRecord) -> BootstrapView:
+    def answer(self, record: BootstrapRecord) -> BootstrapView:
         """The view of node-2 after it has accepted *record*."""
         return BootstrapView(
             member(2), tuple(addresses(3)), ClusterSettings(), record.cluster_id, record
@@ -461,7 +461,7 @@ class ListedTests(SynchronousTestCase):
         :raises ConfigurationError: when it refuses that cluster.
         """
         settings = ClusterSettings(durable=durable)
-        record = FoundingRecord(tuple(member(each) for each in range(1, founded + 1)), settings)
+        record = BootstrapRecord(tuple(member(each) for each in range(1, founded + 1)), settings)
         node = BootstrapRules(member(1), addresses(listed), settings, data_dir="/data/node-1")
         view = BootstrapView(
             member(2), tuple(addresses(founded)), settings, record.cluster_id, record
@@ -487,10 +487,10 @@ class ListedTests(SynchronousTestCase):
         self.assertIsNotNone(self.node(2, 3, False).record)
 
     def test_a_late_founder_has_moved(self) -> None:
-        """A founder that missed the founding takes over the record at another address, too, if it
+        """A founder that missed the bootstrap takes over the record at another address, too, if it
         has the identity that the record lists."""
         settings = ClusterSettings(durable=True)
-        record = FoundingRecord((member(1), member(2)), settings)
+        record = BootstrapRecord((member(1), member(2)), settings)
         listed = (address_of(2), address_of(9))
         view = BootstrapView(member(2), listed, settings, record.cluster_id, record)
         moved = replace(member(1), address=address_of(9))
@@ -504,7 +504,7 @@ class ListedTests(SynchronousTestCase):
 class ClusterIdTests(SynchronousTestCase):
     """The cluster's id is a hash of its record."""
 
-    RECORD = FoundingRecord(
+    RECORD = BootstrapRecord(
         (
             Member("node-1", "00112233445566778899aabbccddeeff", Address("127.0.0.1", 8001)),
             Member("node-2", "ffeeddccbbaa99887766554433221100", Address("::1", 8002)),

@@ -15,14 +15,14 @@ from kvtwist.core.cluster.groups import (
     group_of,
     partition_of_group,
 )
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Topology
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Topology
 from tests.core.controller.planned_cluster import new_member
 
 
 def topology(size: int, replicas: int = 3, partitions: int = 16) -> Topology:
     members = tuple(map(new_member, range(1, size + 1)))
     settings = ClusterSettings(partitions=partitions, replicas=replicas, durable=True)
-    return replace(FoundingRecord(members, settings).topology(), cluster_version=FLOOR_VERSION)
+    return replace(BootstrapRecord(members, settings).topology(), cluster_version=FLOOR_VERSION)
 
 
 class GroupTests(SynchronousTestCase):

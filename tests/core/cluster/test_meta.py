@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.groups import LEAVING, META, WantedReplica
 from kvtwist.core.cluster.meta import decode, encode
-from kvtwist.core.cluster.topology import JOINING, ClusterSettings, FoundingRecord, Topology
+from kvtwist.core.cluster.topology import JOINING, BootstrapRecord, ClusterSettings, Topology
 from kvtwist.errors import ConfigurationError
 from tests.core.controller.planned_cluster import new_member
 
@@ -17,7 +17,7 @@ from tests.core.controller.planned_cluster import new_member
 def topology(size: int, partitions: int = 2, **settings: int) -> Topology:
     members = tuple(map(new_member, range(1, size + 1)))
     chosen = ClusterSettings(partitions=partitions, durable=True, **settings)
-    return FoundingRecord(members, chosen).topology()
+    return BootstrapRecord(members, chosen).topology()
 
 
 VECTOR = (

@@ -12,8 +12,8 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.placement import place
 from kvtwist.core.cluster.topology import (
     PARTITIONS_MAX,
+    BootstrapRecord,
     ClusterSettings,
-    FoundingRecord,
     Member,
     Topology,
     check_name,
@@ -75,7 +75,7 @@ def members(count: int) -> list[Member]:
 
 def topology_of(members: list[Member], settings: ClusterSettings) -> Topology:
     """The map of a new cluster."""
-    return FoundingRecord(tuple(members), settings).topology()
+    return BootstrapRecord(tuple(members), settings).topology()
 
 
 def refusal_of(call: Callable[..., object], *args: object, **kwargs: object) -> str:
@@ -161,7 +161,9 @@ class TopologyTests(SynchronousTestCase):
     def test_fields(self) -> None:
         """A topology has the cluster's id, epoch and settings."""
         topology = topology_of(members(2), ClusterSettings(partitions=8))
-        self.assertEqual((topology.cluster_id, topology.epoch), (topology.founding.cluster_id, 1))
+        self.assertEqual(
+            (topology.cluster_id, topology.epoch), (topology.bootstrap_record.cluster_id, 1)
+        )
         self.assertEqual(topology.settings, ClusterSettings(partitions=8))
 
     def test_member(self) -> None:

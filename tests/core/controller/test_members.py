@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support
 from kvtwist.core.cluster.groups import LEAVING, NEW, VOTER, group_of
-from kvtwist.core.cluster.topology import JOINING, LOST, ClusterSettings, FoundingRecord, Topology
+from kvtwist.core.cluster.topology import JOINING, LOST, BootstrapRecord, ClusterSettings, Topology
 from kvtwist.core.controller.members import (
     change,
     change_setting,
@@ -89,7 +89,7 @@ class JoinTests(MembersTestCase):
 
     def test_in_memory(self) -> None:
         members = topology(3).members
-        in_memory = FoundingRecord(members, ClusterSettings(durable=False)).topology()
+        in_memory = BootstrapRecord(members, ClusterSettings(durable=False)).topology()
         self.assert_refused(
             "a cluster in memory keeps one replica of each key, and its members are fixed: "
             "bootstrap a new one",

@@ -69,8 +69,8 @@ class RecordedCluster(DurableCluster):
             self.client().ask(self.addresses[1], ChangeMap, arguments, 30.0)
 
 
-def founding(cluster: RecordedCluster) -> None:
-    """Only the founding."""
+def bootstrap(cluster: RecordedCluster) -> None:
+    """Only the bootstrap."""
 
 
 def killed(cluster: RecordedCluster) -> None:
@@ -160,7 +160,7 @@ def replaced(cluster: RecordedCluster) -> None:
 
 
 SCENES: Final[dict[str, tuple[int, Callable[[RecordedCluster], None]]]] = {
-    "founding": (3, founding),
+    "bootstrap": (3, bootstrap),
     "killed": (3, killed),
     "two_killed": (3, two_killed),
     "frozen": (3, frozen),
@@ -225,7 +225,7 @@ def _lines(story: Iterable[StoryItem], with_details: bool) -> Iterator[str]:
     for item in story:
         took = f" ({item.took_seconds:.2f} s)" if item.took_seconds else ""
         yield f"{item.at_seconds:05.2f} {item.level:4} {item.text}{took}"
-        if with_details and item.at_seconds > 1:  # the founding is the same in all recordings
+        if with_details and item.at_seconds > 1:  # the bootstrap is the same in all recordings
             yield from (f"             {detail}" for detail in item.details)
 
 

@@ -114,7 +114,7 @@ def founded() -> Events:
 
 
 class StoryTests(SynchronousTestCase):
-    def test_a_founding(self) -> None:
+    def test_a_bootstrap(self) -> None:
         """The first leaders of all partitions are one sentence."""
         events = Events()
         events.add(0.0, "1", "started", how="founded", version="0.1.0")
@@ -127,7 +127,7 @@ class StoryTests(SynchronousTestCase):
             ["The partitions have their first leaders: node-1 leads 3 and node-2 leads 1."],
         )
 
-    def test_a_founding_with_a_shared_log(self) -> None:
+    def test_a_bootstrap_with_a_shared_log(self) -> None:
         """Its election comes before or after the news of the switch, and is the only one."""
         for elected_seconds in 1.49, 1.6:
             events = Events()

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from twisted.logger import LogLevel
 
-from kvtwist.core.cluster.topology import FoundingRecord
+from kvtwist.core.cluster.topology import BootstrapRecord
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication.driving.replica import Replica
 from tests.durable import DurableCluster
@@ -92,8 +92,8 @@ class FirstLayoutTests(LayoutCase):
         self.assertEqual((self.map.is_shared, self.map.layout), (False, ""))
 
     def test_so_does_one_with_the_first_map_of_an_early_release(self):
-        first = FoundingRecord.topology
-        self.patch(FoundingRecord, "topology", lambda it: replace(first(it), has_host_zones=False))
+        first = BootstrapRecord.topology
+        self.patch(BootstrapRecord, "topology", lambda it: replace(first(it), has_host_zones=False))
         self.bootstrap()
         self.run_for(5)
         self.assertEqual((self.map.is_shared, self.map.layout), (False, ""))

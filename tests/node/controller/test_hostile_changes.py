@@ -77,8 +77,8 @@ class OtherClusterTests(MembershipCase):
         """A member that hands on the map of another cluster stops no other member."""
         faulty = self.cluster.nodes[1].cluster
         members = (replace(self.map.members[0], identity=IDENTITY),)
-        founding = replace(self.map.founding, members=members)
-        faulty.saved = replace(self.map, founding=founding, epoch=9, members=members)
+        bootstrap = replace(self.map.bootstrap_record, members=members)
+        faulty.saved = replace(self.map, bootstrap_record=bootstrap, epoch=9, members=members)
         self.cluster.run(3.0)
         self.assertEqual(self.cluster.fatal_errors, {})
         self.assertEqual(self.cluster.nodes[2].cluster.founded(), self.map)

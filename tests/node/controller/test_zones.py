@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kvtwist.core.address import Address, parse_address
 from kvtwist.core.cluster import meta
-from kvtwist.core.cluster.topology import FoundingRecord, Topology, check_zone, host_zone
+from kvtwist.core.cluster.topology import BootstrapRecord, Topology, check_zone, host_zone
 from kvtwist.errors import ConfigurationError
 from kvtwist.wire.handshake import Handshake
 from tests.durable import DurableCase, DurableCluster, SteadyDisk
@@ -39,7 +39,7 @@ class ZonesTests(DurableCase):
                 used = {each.zone_on_ring for each in topology.replicas(partition)}
                 self.assertEqual(len(used), 3)
 
-    def test_founding(self) -> None:
+    def test_bootstrap(self) -> None:
         """The first map knows no zones. Copies move at once, while clients write."""
         self.put("key", "value")
         self.cluster.run(60.0)
@@ -116,23 +116,23 @@ class HostZonesTests(DurableCase):
         self.cluster.start_node(5, listen=Address("10.0.0.9", 8001))
         self.cluster.run(30.0)
         self.assertEqual(self.saved().member("node-5").address.host, "10.0.0.9")
-        self.assertEqual(self.saved().groups, first.founding.topology().groups)
+        self.assertEqual(self.saved().groups, first.bootstrap_record.topology().groups)
 
     def test_nothing_moves_on_loopback(self):
         first = self.found([1, 1, 2, 2, 3, 3], "127.0.0.{}")
         self.cluster.run(30.0)
-        self.assertEqual(self.saved().groups, first.founding.topology().groups)
+        self.assertEqual(self.saved().groups, first.bootstrap_record.topology().groups)
 
     def test_nothing_moves_in_an_existing_cluster(self):
-        new = FoundingRecord.topology
+        new = BootstrapRecord.topology
         old = self.patch(
-            FoundingRecord, "topology", lambda record: replace(new(record), has_host_zones=False)
+            BootstrapRecord, "topology", lambda record: replace(new(record), has_host_zones=False)
         )
         first = self.found([1, 1, 2, 2, 3, 3])
         old.restore()
         self.assertNotIn(b"zones", meta.encode(first))
         self.cluster.run(30.0)
-        self.assertEqual(self.saved().groups, first.founding.topology().groups)
+        self.assertEqual(self.saved().groups, first.bootstrap_record.topology().groups)
         self.assertEqual(self.hosts_of_rows(), 2)
 
     def test_each_host_has_its_own_valid_zone(self):

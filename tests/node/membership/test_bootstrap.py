@@ -1,4 +1,4 @@
-"""The founding of a cluster, with whole nodes in the simulated network."""
+"""The bootstrap of a cluster, with whole nodes in the simulated network."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvtwist.wire.link.link import Link
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 
-class FoundingTests(SynchronousTestCase):
+class BootstrapTests(SynchronousTestCase):
     """A user starts the nodes by hand, in any order, and makes mistakes."""
 
     def cluster_ids(self, cluster: MemoryCluster) -> set[str]:
@@ -56,8 +56,8 @@ class FoundingTests(SynchronousTestCase):
         self.assertEqual(answer["waiting_for"], ["10.0.0.3:8001 (connection refused)"])
         self.assertEqual(answer["cluster_id"], "")
 
-    def test_a_request_made_while_founding_is_done_once_founded(self) -> None:
-        """A request that arrives before the founding waits, and is carried out after it."""
+    def test_a_request_made_in_the_bootstrap_is_done_after_it(self) -> None:
+        """A request that arrives before the bootstrap waits, and is carried out after it."""
         cluster = MemoryCluster()
         cluster.start(1, 2)
         cluster.run(1)
@@ -87,8 +87,8 @@ class FoundingTests(SynchronousTestCase):
         cluster.network.result_of(client.put(cluster.key_of(2), "again"))
         self.assertEqual(cluster.network.result_of(client.get(cluster.key_of(2))).value, b"again")
 
-    def test_a_founder_that_crashes_while_founding(self) -> None:
-        """A founder may crash at any moment of the founding: there is only one cluster in the
+    def test_a_founder_that_crashes_in_the_bootstrap(self) -> None:
+        """A founder may crash at any moment of the bootstrap: there is only one cluster in the
         end."""
         for moment_ms in range(0, 400, 7):
             cluster = MemoryCluster()
@@ -177,7 +177,7 @@ class FoundingTests(SynchronousTestCase):
             cluster.run(3)
             self.assertEqual(len(cluster.failed_addresses), 1, apart_ms)
 
-    def test_a_shorter_list_after_the_founding(self) -> None:
+    def test_a_shorter_list_after_the_bootstrap(self) -> None:
         """A node that restarts with a shorter ``--peers`` still reaches all members."""
         cluster = MemoryCluster()
         cluster.found()
@@ -221,7 +221,7 @@ class FoundingTests(SynchronousTestCase):
         error = self.assertRaises(Unavailable, cluster.network.result_of, client.status(alone), 5.0)
         self.assertIn("check --peers", str(error))
 
-    def test_status_after_the_founding(self) -> None:
+    def test_status_after_the_bootstrap(self) -> None:
         """The `Status` command reports the founded cluster."""
         cluster = MemoryCluster()
         cluster.found()

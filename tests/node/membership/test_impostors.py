@@ -29,7 +29,7 @@ class Impostor(Factory):
     """Listens at the address of node-2.
 
     :param greeting: the `Hello` that it answers with.
-    :ivar founding: its part in the founding, if it has one.
+    :ivar bootstrap: its part in the bootstrap, if it has one.
     :ivar asked: the commands that it has received, and how often.
     """
 
@@ -37,7 +37,7 @@ class Impostor(Factory):
 
     def __init__(self, network: Network, greeting: Handshake) -> None:
         self.asked: Counter[type[amp.Command]] = Counter()
-        self.founding: BootstrapRules | None = None
+        self.bootstrap: BootstrapRules | None = None
         self._greeting = greeting
         self._host = network.host(ADDRESS.host)
         self._host.listenTCP(ADDRESS.port, self)
@@ -62,9 +62,9 @@ class Impostor(Factory):
         return Connection(Timeouts(self._host), table)
 
     def _found(self) -> Arguments:
-        if self.founding is None:
+        if self.bootstrap is None:
             raise Unavailable("not here")
-        return write_view(self.founding.view())
+        return write_view(self.bootstrap.view())
 
 
 class DurableTests(DurableCase):
@@ -105,14 +105,14 @@ class DurableTests(DurableCase):
 class MemoryTests(SynchronousTestCase):
     """Members in memory: each has a new identity at each start."""
 
-    def test_a_connection_from_before_the_founding(self) -> None:
+    def test_a_connection_from_before_the_bootstrap(self) -> None:
         """A connection that had no name in its `Hello` does not become a member's later."""
         cluster = MemoryCluster(size=2)
         impostor = Impostor(cluster.network, Handshake())
         me = Member("node-2", "e" * 32, ADDRESS)
-        impostor.founding = BootstrapRules(me, cluster.addresses, cluster.settings)
+        impostor.bootstrap = BootstrapRules(me, cluster.addresses, cluster.settings)
         node = cluster.start_node(1)
-        impostor.founding.receive_view(cluster.addresses[0], node.cluster.view())
+        impostor.bootstrap.receive_view(cluster.addresses[0], node.cluster.view())
         cluster.run(1.0)
         self.assertIsNotNone(node.cluster.topology)
         writing = cluster.client(1, timeout_seconds=1.0).put(cluster.key_of(2), "secret")

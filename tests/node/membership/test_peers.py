@@ -119,8 +119,8 @@ class TrafficTests(SynchronousTestCase):
         self.forward_everything()
         self.assert_separate()
 
-    def test_founding(self) -> None:
-        """The founding uses the control connections too."""
+    def test_bootstrap(self) -> None:
+        """The bootstrap uses the control connections too."""
         for node in self.nodes():
             for link in node.peers.control():
                 assert link.connection is not None

@@ -159,7 +159,7 @@ class ExtendedClusterTests(TemplateCase):
         self.assert_one_cluster(1, 2, 3, 4)
         self.assertEqual(self.get("key"), b"value")
 
-        # If it had crashed before it saved the map, the founding record would have another id.
+        # If it had crashed before it saved the map, the bootstrap record would have another id.
         me, settings = self.cluster.nodes[2].cluster.me, self.cluster.settings
         again = BootstrapRules(me, self.cluster.addresses, settings)
         first = self.cluster.nodes[1].cluster

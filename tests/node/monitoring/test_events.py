@@ -143,7 +143,7 @@ class ClusterTests(DurableCase):
             self.cluster.run(0.05)
         self.fail("not so within 5 s")
 
-    def test_founding(self) -> None:
+    def test_bootstrap(self) -> None:
         """Each node says how it started, and each partition has a leader with a majority of
         votes."""
         started = {"version": __version__, "how": "founded"}

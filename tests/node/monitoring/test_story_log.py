@@ -37,7 +37,7 @@ class StoryLogTests(SynchronousTestCase):
         cluster.run(10.0)
         return cluster
 
-    def test_a_healthy_founding_logs_no_warning(self) -> None:
+    def test_a_healthy_bootstrap_logs_no_warning(self) -> None:
         """There is no warning when the nodes start one after the other, and a client is there
         before them."""
         for apart_seconds in (0.0, 0.03, 0.06, 0.3):

@@ -139,7 +139,7 @@ class StatusTests(DurableCase):
         self.assertEqual(said["leads"], 0)
 
     def test_not_founded(self) -> None:
-        """Before the founding the answer is an error, not an empty list."""
+        """Before the bootstrap the answer is an error, not an empty list."""
         cluster = MemoryCluster(2)
         cluster.start(1)
         cluster.run(1.0)

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import group_of
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.core.raft import Entry, EntryKind, Message
 from kvtwist.core.raft.messages import AppendRequest, AppendResponse, Heartbeat
 from kvtwist.core.swim.members import SILENT_TICKS
@@ -37,7 +37,7 @@ NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = tuple(
     Member(name, f"{at:032x}", Address("10.0.0.1", 8000 + at)) for at, name in enumerate(NAMES)
 )
-TOPOLOGY = FoundingRecord(
+TOPOLOGY = BootstrapRecord(
     MEMBERS, ClusterSettings(partitions=16, replicas=3, durable=True)
 ).topology()
 GROUPS = TOPOLOGY.groups

@@ -322,7 +322,7 @@ class ErrorTests(BatchTestCase):
         self.assertEqual(self.calls, [])
 
     def test_not_founded(self) -> None:
-        """Before the founding the error names the missing nodes."""
+        """Before the bootstrap the error names the missing nodes."""
         cluster = MemoryCluster()
         cluster.start(1)
         host = cluster.network.host(CLIENT_IP)

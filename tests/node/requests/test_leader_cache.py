@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.topology import BootstrapRecord, ClusterSettings, Member
 from kvtwist.node.requests.leader_cache import LeaderCache
 
 
@@ -34,7 +34,7 @@ class LeaderCacheTests(SynchronousTestCase):
             for number in range(1, 6)
         )
         settings = ClusterSettings(partitions=8, durable=True)
-        topology = FoundingRecord(members, settings).topology()
+        topology = BootstrapRecord(members, settings).topology()
         self.partitions = FakePartitions()
         self.topology = topology
         self.row = [each.name for each in topology.replicas(0)]

@@ -60,7 +60,7 @@ class Breakdown(Exception):
 class Inspector:
     """Compares the actions of all nodes with the ledger.
 
-    :ivar topology: the latest map that any node has followed; ``None`` before the founding.
+    :ivar topology: the latest map that any node has followed; ``None`` before the bootstrap.
     :ivar committed: the latest map that the meta group has committed; ``None`` before the first. A
         node can read it, and end, before any node has followed it.
     :ivar on_step: called with a node's name and the step of a move that it does now.

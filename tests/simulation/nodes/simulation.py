@@ -1,6 +1,6 @@
 """One run: a whole cluster and its clients from start to end, from a single seed.
 
-1. *Founding*: the nodes form a cluster.
+1. *Bootstrap*: the nodes form a cluster.
 2. *Chaos*: the faults of the plan happen.
 3. *Recovery*: each partition must work within `RECOVERY_SECONDS` after the last fault. All moves
    must end. If a minority is sent away, the moves end before that.
@@ -61,7 +61,7 @@ from tests.simulation.nodes.world import World
 from tests.simulation.planting import planted
 from tests.simulation.results import LATE, Failure, Report, run_alone
 
-FOUNDING_SECONDS = 10.0
+BOOTSTRAP_SECONDS = 10.0
 RECOVERY_SECONDS = 8.0
 SETTLING_SECONDS = 30.0
 """In this time after the last fault all moves end."""
@@ -216,7 +216,7 @@ class Simulation:
         delays = planted(partial(slow_reads, self.plan, self.inspector, self.machines))
         try:
             with watched(self.inspector), lowered(self.plan), delays, self._listening():
-                self._founding()
+                self._bootstrap()
                 with planted(partial(outrun_snapshots, self.plan)):
                     self._chaos()
                 late = ""
@@ -240,11 +240,11 @@ class Simulation:
             raise Failure(self.plan, name, wrong, self.trace) from error
         return Report(self.plan.seed, self.trace.digest(), self._counts())
 
-    def _founding(self) -> None:
+    def _bootstrap(self) -> None:
         for machine in self.machines:
             self.clock.after(0.5 * self.random.random(), lambda _, one=machine: one.start())
-        if not self._run_until(self._is_founded, FOUNDING_SECONDS):
-            raise Violation("founded_in_time", f"not within {FOUNDING_SECONDS} s")
+        if not self._run_until(self._is_founded, BOOTSTRAP_SECONDS):
+            raise Violation("founded_in_time", f"not within {BOOTSTRAP_SECONDS} s")
 
     def _is_founded(self) -> bool:
         return all(each.is_up and each.node.cluster.topology for each in self._members())

@@ -78,7 +78,7 @@ class OperatorTests(RunCase):
         simulation = Simulation(Plan(seed=1, partitions=1))
         inspector = simulation.inspector
         with uncollected(), watched(inspector), lowered(simulation.plan):
-            simulation._founding()
+            simulation._bootstrap()
             simulation._run_for(1.0)
             self.assertTrue(inspector.can_lose("node-1"))
             assert inspector.topology is not None

@@ -265,7 +265,7 @@ class ReplicaRecovery:
         restored = self._directory.record.restored
         if restored is None:
             return
-        clock_us = floor_of(member.identity for member in self._topology.founding.members)
+        clock_us = floor_of(member.identity for member in self._topology.bootstrap_record.members)
         floor = max(clock_us, restored.versions_above)
         age_ms = max(0, clock_us // 1000 - restored.created_ms) if restored.created_ms else 0
         if local and not floor:

@@ -33,7 +33,7 @@ _DAMAGE = (StorageError, MalformedBytes, UnknownKind, ValueError, KeyError, File
 
 
 class OldCluster(NamedTuple):
-    """A founding record.
+    """A bootstrap record.
 
     :ivar header: of its backup. It has no time, so the same data always has the same digest.
     :ivar members: their identities, by name.
@@ -79,9 +79,9 @@ def read_directory(path: Path, engine: Engine) -> OldDirectory:
         if node["life"] < marks.get(NODE_MARK, Watermark()).term:
             raise StoreDamaged("its database is older than its watermarks")
         cluster = None
-        if founding := node["founding"]:
-            members = {name: identity for name, identity, _ in founding["members"]}
-            settings = founding["settings"]
+        if bootstrap_record := node["founding"]:
+            members = {name: identity for name, identity, _ in bootstrap_record["members"]}
+            settings = bootstrap_record["settings"]
             record = {"format": 1, "members": [*members.items()], "settings": settings}
             id = sha256(json.dumps(record, sort_keys=True, separators=(",", ":")).encode())
             numbers = settings["partitions"], settings["replicas"], settings["tokens_per_member"]
