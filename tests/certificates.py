@@ -1,4 +1,4 @@
-"""Certificates for tests: one authority, and a file for each holder."""
+"""Certificates for tests: one CA, and a file for each holder."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 from types import SimpleNamespace
 from typing import Any
 
-from kvtwist.cli.cert.authority import Authority, now, write_file
+from kvtwist.cli.cert.ca import CA, now, write_file
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.wire.tls import Tls
 
@@ -17,10 +17,10 @@ from kvtwist.wire.tls import Tls
 class CarelessTls(Tls):
     """What a hostile program uses. It does not check its own certificate.
 
-    :param trusted: the authority of the nodes.
+    :param trusted: the CA of the nodes.
     """
 
-    def __init__(self, path: Path, trusted: Authority) -> None:
+    def __init__(self, path: Path, trusted: CA) -> None:
         self.revoked = frozenset()
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._context.load_cert_chain(path)
@@ -31,11 +31,11 @@ class CarelessTls(Tls):
 
 
 class Certificates:
-    """The files of one authority."""
+    """The files of one CA."""
 
     def __init__(self) -> None:
         self.directory = Path(mkdtemp(prefix="certificates-", dir="."))
-        self.authority = Authority.new(now())
+        self.ca = CA.new(now())
 
     def file(
         self,
@@ -51,7 +51,7 @@ class Certificates:
         :param at: when it was made.
         """
         path = self.directory / f"{name or principal.name}.pem"
-        data, _ = self.authority.issue(principal, at or now(), days, (), also_trust)
+        data, _ = self.ca.issue(principal, at or now(), days, (), also_trust)
         write_file(path, data, 0o600)
         return path
 

@@ -154,7 +154,7 @@ class Principal:
 class Certificate(NamedTuple):
     """What a certificate says.
 
-    :ivar serial: its number, which no other certificate of the same authority has.
+    :ivar serial: its number, which no other certificate of the same CA has.
     :ivar end_seconds: when it ends, since 1970.
     :ivar start_seconds: when it begins; 0 if that was not read.
     """

@@ -30,13 +30,13 @@ _FORCE: Final = " (a restart skips this comparison)"
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
-class _Authority(NamedTuple):
+class _CA(NamedTuple):
     """A CA. Certificates need not say which key their issuer has."""
 
     name: x509.Name
     key_id: bytes | None
 
-    def matches(self, other: _Authority) -> bool:
+    def matches(self, other: _CA) -> bool:
         key_ids = {self.key_id, other.key_id} - {None}
         return self.name == other.name and len(key_ids) < 2
 
@@ -54,14 +54,12 @@ class Chain:
         self._names = _host_names(own)
         self._is_self_signed = own.issuer == own.subject
         self._issuer = _issuer_of(own)
-        self._issuers = [each for each in others if _as_authority(each).matches(self._issuer)]
-        self._present = [*map(_as_authority, others)]
+        self._issuers = [each for each in others if _as_ca(each).matches(self._issuer)]
+        self._present = [*map(_as_ca, others)]
         names = {each.name for each in self._present}
         absent = [_issuer_of(each) for each in certificates if each.issuer not in names]
-        self._authorities = self._present + absent
-        self._roots = absent + [
-            _as_authority(each) for each in others if each.issuer == each.subject
-        ]
+        self._trusted_cas = self._present + absent
+        self._roots = absent + [_as_ca(each) for each in others if each.issuer == each.subject]
         usages = _extension(own, x509.ExtendedKeyUsage)
         self._may_serve = usages is None or bool(_SERVING.intersection(usages))
 
@@ -84,8 +82,8 @@ class Chain:
         if old._is_self_signed:  # each renewal needs a change at the clients
             return None
         # A node trusts only the CAs in its file, so a root that both files lack does not link them.
-        is_linked = _overlap(self._present, old._authorities) or _overlap(
-            self._authorities, old._present if is_node else old._authorities
+        is_linked = _overlap(self._present, old._trusted_cas) or _overlap(
+            self._trusted_cas, old._present if is_node else old._trusted_cas
         )
         if not is_linked:
             return None if is_public() else "it has no CA in common with the earlier file"
@@ -161,7 +159,7 @@ def key_fault(pem: bytes) -> str | None:
     return None
 
 
-def _overlap(some: list[_Authority], others: list[_Authority]) -> bool:
+def _overlap(some: list[_CA], others: list[_CA]) -> bool:
     return any(each.matches(other) for each in some for other in others)
 
 
@@ -182,15 +180,15 @@ def _host_names(certificate: x509.Certificate) -> set[str]:
     return {*map(str.lower, hosts), *addresses}
 
 
-def _as_authority(certificate: x509.Certificate) -> _Authority:
+def _as_ca(certificate: x509.Certificate) -> _CA:
     key_id = _extension(certificate, x509.SubjectKeyIdentifier)
     key_id = key_id or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
-    return _Authority(certificate.subject, key_id.digest)
+    return _CA(certificate.subject, key_id.digest)
 
 
-def _issuer_of(certificate: x509.Certificate) -> _Authority:
+def _issuer_of(certificate: x509.Certificate) -> _CA:
     key_id = _extension(certificate, x509.AuthorityKeyIdentifier)
-    return _Authority(certificate.issuer, key_id.key_identifier if key_id else None)
+    return _CA(certificate.issuer, key_id.key_identifier if key_id else None)
 
 
 def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:

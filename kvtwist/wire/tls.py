@@ -1,6 +1,6 @@
 """The certificate of this process, and what those of others say.
 
-A file has a private key, its certificate, and the certificates of the authorities that this process
+A file has a private key, its certificate, and the certificates of the CAs that this process
 trusts. `Tls` reads it again when it has changed, so a new file needs no restart. In a node or
 client, `kvtwist.wire.connection.secure_transport` uses it for each connection.
 """
@@ -145,7 +145,7 @@ def _read(path: Path) -> bytes:
 
 def _credentials_in(path: Path, data: bytes) -> Credentials:
     with _explained(path):
-        trusted = _authorities(path, plain_pem(data).decode())
+        trusted = _trusted_cas(path, plain_pem(data).decode())
         listening, dialling = (
             _context(kind, path, data, trusted)
             for kind in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
@@ -239,7 +239,7 @@ def _pipe_with(data: bytes) -> Iterator[str]:
         os.close(reading)
 
 
-def _authorities(path: Path, text: str) -> str:
+def _trusted_cas(path: Path, text: str) -> str:
     """All certificates but the first.
 
     :raises ConfigurationError: when the file lacks one of its three parts.
@@ -269,7 +269,7 @@ def _context(kind: int, path: Path, data: bytes, trusted: str) -> ssl.SSLContext
     if kind == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the checks of the certificate
     load_own(context, path, data)
-    # Only the authorities: a file would also make its own certificate a trusted one.
+    # Only the CAs: a file would also make its own certificate a trusted one.
     context.load_verify_locations(cadata=trusted)
     return context
 
@@ -330,7 +330,7 @@ def own_uris(uris: Iterable[str]) -> list[str]:
 def certificate_of(found: dict[str, Any] | None) -> Certificate:
     """Read a certificate that OpenSSL has verified.
 
-    :raises HelloRefused: when an authority of kvtwist did not make it.
+    :raises HelloRefused: when a CA of kvtwist did not make it.
     """
     names = (found or {}).get("subjectAltName", ())
     uris = own_uris(name for kind, name in names if kind == "URI")

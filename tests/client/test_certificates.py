@@ -17,7 +17,7 @@ class CertificateTests(SynchronousTestCase):
         cluster = DurableCluster(1, 1, 1)
         cluster.certificates = Certificates()
         cluster.found()
-        new_ca = cluster.certificates.authority.certificate_pem
+        new_ca = cluster.certificates.ca.certificate_pem
         old = Certificates().file(Principal(Kind.CLIENT, "old", (), (b"",)), also_trust=new_ca)
         with self.assertRaisesRegex(Unavailable, "refuses the certificate: unknown ca"):
             cluster.network.result_of(cluster.client(cert=old, timeout_seconds=1).get("a"))

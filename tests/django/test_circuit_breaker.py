@@ -183,7 +183,7 @@ class CertificateTests(Case):
 
     def test_a_refusal_by_either_end_is_logged_once(self):
         principal = Principal(Kind.CLIENT, "old", (), (b"",))
-        trusted = self.cluster.certificates.authority.certificate_pem
+        trusted = self.cluster.certificates.ca.certificate_pem
         for also_trust in (b"", trusted):
             self.use(
                 self.cluster.client(cert=Certificates().file(principal, also_trust=also_trust))

@@ -15,7 +15,7 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cert.authority import Authority, now
+from kvtwist.cli.cert.ca import CA, now
 from kvtwist.core.rights import read_principal
 from tests.manual import block
 from tests.processes.hosts import Hosts
@@ -116,7 +116,7 @@ class ScriptTestCase(SynchronousTestCase):
         for name in (OLD, NEW, "wheels/lupa-1-py3-none-any.whl", "wheels/own-1-py3-none-any.whl"):
             write_wheel(self.directory / name)
         (self.directory / "backup").write_text("keys")
-        self.ca, self.other_ca = Authority.new(now()), Authority.new(now())
+        self.ca, self.other_ca = CA.new(now()), CA.new(now())
         self.issue(self.ca, "admin", *NODES, "kv3")
         for name in (*NODES, "kv3"):
             (self.directory / f"{name}.proc").symlink_to(f"/proc/{self.hosts.pid(name)}")

@@ -16,7 +16,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cert.authority import now, write_file
+from kvtwist.cli.cert.ca import now, write_file
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
 from kvtwist.proxies.common import security
@@ -64,7 +64,7 @@ def issue(name, issuer, *extensions, days=(-1, 9)):
     return Issued(key, builder.sign(signer, SHA256()))
 
 
-def authority(name, issuer=None, **options):
+def ca(name, issuer=None, **options):
     return issue(f"CN={name}", issuer, x509.BasicConstraints(True, None), **options)
 
 
@@ -81,7 +81,7 @@ def unreadable(issuer, **options):
 
 class SharedChecks:
     def setUp(self):
-        self.path, self.root = Path(self.mktemp()), authority("root")
+        self.path, self.root = Path(self.mktemp()), ca("root")
 
     def start(self, data):
         write_file(self.path, data, 0o600)
@@ -99,8 +99,8 @@ class SharedChecks:
         return "".join(errors)
 
     def test_refused(self):
-        root, other, namesake = self.root, authority("other"), authority("root")
-        middle, ended = authority("middle", root), authority("ended", root, days=(-9, -1))
+        root, other, namesake = self.root, ca("other"), ca("root")
+        middle, ended = ca("middle", root), ca("ended", root, days=(-9, -1))
         good = server(middle)
         self.start(good.file(middle, root))
         for data, says in (
@@ -119,7 +119,7 @@ class SharedChecks:
 
     def test_a_file_that_cannot_be_checked_is_refused(self):
         self.start(server(self.root).file(self.root))
-        other = authority("other")
+        other = ca("other")
         self.assertIn("validity is unknown", self.replace(unreadable(other).file(other)))
 
     def test_start_with_a_file_that_cannot_be_checked(self):
@@ -139,7 +139,7 @@ class SharedChecks:
             self.assertIn(says, str(self.assertRaises(ConfigurationError, self.start, data)))
 
     def test_replacing_the_ca(self):
-        old, new, first = self.root, authority("new"), server(self.root)
+        old, new, first = self.root, ca("new"), server(self.root)
         self.start(first.file(old))
         for data in (first.file(old, new), server(new).file(new, old), server(new).file(new)):
             self.assertEqual(self.replace(data), "")
@@ -161,7 +161,7 @@ class NodeTests(SharedChecks, SynchronousTestCase):
 
     def test_intermediate_ca_without_its_root(self):
         """The node trusts only that CA, so a sibling would shut out all of its clients."""
-        first, second = authority("first", self.root), authority("second", self.root)
+        first, second = ca("first", self.root), ca("second", self.root)
         self.start(server(first).file(first))
         self.assertIn("no CA in common", self.replace(server(second).file(second)))
         for data in (server(second).file(second, self.root), server(first).file(first)):
@@ -182,12 +182,12 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
 
     def test_public_ca(self):
         """Its files have no root. Another root is fine once the machine trusts it."""
-        first, second = authority("R10", self.root), authority("R11", self.root)
+        first, second = ca("R10", self.root), ca("R11", self.root)
         self.start(server(first).file(first))
         self.assertEqual(self.replace(server(second).file(second)), "")
-        new_root, store = authority("X2"), security._system_trust.__wrapped__()
+        new_root, store = ca("X2"), security._system_trust.__wrapped__()
         self.patch(security, "_system_trust", lambda: store)
-        third = authority("E5", new_root)
+        third = ca("E5", new_root)
         self.assertIn("no CA in common", self.replace(server(third).file(third)))
         store.load_verify_locations(cadata=new_root.pem.decode())
         self.assertEqual(self.replace(server(third).file(third)), "")
@@ -226,7 +226,7 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
     def test_private_ca_that_is_not_in_the_file(self):
         self.start(server(self.root).file(self.root))
         self.assertEqual(self.replace(server(self.root).file()), "")
-        for issuer in (authority("root"), None):
+        for issuer in (ca("root"), None):
             self.assertIn("no CA in common", self.replace(server(issuer).file()))
 
     def test_self_signed(self):
@@ -240,7 +240,7 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
             self.start(server(self.root, days=(-9, -1)).file())
         self.assertEqual([each["log_level"] for each in events], [LogLevel.warn])
         self.assertIn("has expired", formatEvent(events[0]))
-        self.assertEqual(self.replace(server(authority("other"), hosts=()).file()), "")
+        self.assertEqual(self.replace(server(ca("other"), hosts=()).file()), "")
 
     def test_client_ca_changes_beside_a_refused_certificate(self):
         client_ca, good = Path(self.mktemp()), server(self.root)
@@ -248,7 +248,7 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
         self.start(good.file())
         self.tls = self.open(client_ca)
         write_file(self.path, server(self.root, days=(-9, -1)).file(), 0o600)
-        write_file(client_ca, authority("new").pem, 0o600)
+        write_file(client_ca, ca("new").pem, 0o600)
         with capturedLogs():
             (trusted,) = self.context().get_ca_certs()
         self.assertEqual(trusted["subject"], ((("commonName", "new"),),))

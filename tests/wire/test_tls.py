@@ -17,7 +17,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cert.authority import now, read_certificate
+from kvtwist.cli.cert.ca import now, read_certificate
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import ConfigurationError, HelloRefused
 from kvtwist.proxies.common.security import ServerTls
@@ -71,16 +71,16 @@ class FileTests(TlsTestCase):
 
     def test_unusable_files(self) -> None:
         """Each error says what is wrong with the file."""
-        authority = self.certificates.directory / "authority.pem"
-        authority.write_bytes(self.certificates.authority.pem())
-        self.assert_unusable(authority, "is not a kvtwist certificate", "kvcli cert")
+        ca = self.certificates.directory / "authority.pem"
+        ca.write_bytes(self.certificates.ca.pem())
+        self.assert_unusable(ca, "is not a kvtwist certificate", "kvcli cert")
         self.assert_unusable(Path("missing.pem"), "cannot read missing.pem: No such file")
         ended = self.certificates.ended(ANNA)
         self.assert_unusable(ended, "has expired", "the clock of this machine says 20")
         stranger = Certificates().admin()
         mixed = self.certificates.directory / "mixed.pem"
         own, _, _ = stranger.read_text().partition("-----END CERTIFICATE-----\n")
-        trusted = self.certificates.authority.certificate_pem.decode()
+        trusted = self.certificates.ca.certificate_pem.decode()
         mixed.write_text(f"{own}-----END CERTIFICATE-----\n{trusted}")
         self.assert_unusable(mixed, "unable to get local issuer certificate")
 
@@ -166,7 +166,7 @@ class FileTests(TlsTestCase):
             self.assertEqual(contexts(), after)
 
 
-class OtherAuthorityTests(TlsTestCase):
+class OtherCATests(TlsTestCase):
     """Certificates that ``kvcli cert`` has not made."""
 
     def issued(
@@ -295,16 +295,16 @@ class TransportTests(TlsTestCase):
         self.assertIn("refused", str(pair.refused["client"]))
         self.assertIsNone(pair.server.transport)
 
-    def test_another_authority(self) -> None:
+    def test_another_ca(self) -> None:
         """Both ends say why they refuse each other."""
         pair = Pair(Tls(Certificates().admin()), self.node)
         self.assertIn("the certificate is refused", str(pair.refused["client"]))
         self.assertIn("unknown ca", str(pair.refused["server"]))
 
-    def test_two_authorities(self) -> None:
-        """While the authority changes, files trust the old and the new one."""
+    def test_two_cas(self) -> None:
+        """While the CA changes, files trust the old and the new one."""
         old, new = self.certificates, Certificates()
-        both = old.authority.certificate_pem, new.authority.certificate_pem
+        both = old.ca.certificate_pem, new.ca.certificate_pem
         node = Tls(new.file(Principal(Kind.NODE, "node-1"), also_trust=both[0]))
         admin = Tls(old.file(ANNA, also_trust=both[1]))
         self.assertEqual(Pair(admin, node).refused, {})

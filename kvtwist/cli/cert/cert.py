@@ -9,10 +9,10 @@ from typing import Final
 import click
 
 from kvtwist.cli.cert import issued
-from kvtwist.cli.cert.authority import (
+from kvtwist.cli.cert.ca import (
+    CA,
     CLIENT_DAYS,
     NODE_DAYS,
-    Authority,
     certificates_in,
     end_of,
     now,
@@ -24,31 +24,31 @@ from kvtwist.core.rights import Certificate, Kind, Principal
 from kvtwist.errors import ConfigurationError
 from kvtwist.wire.tls import plain_pem
 
-AUTHORITY: Final = "authority.pem"
-CA: Final = "ca.pem"
+CA_KEY_FILE: Final = "authority.pem"
+CA_FILE: Final = "ca.pem"
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
 
 
-def make_authority(directory: Path, asks_passphrase: bool) -> None:
+def make_ca(directory: Path, asks_passphrase: bool) -> None:
     """Write ``authority.pem``, ``ca.pem`` and ``admin.pem``."""
-    if (directory / AUTHORITY).exists():
+    if (directory / CA_KEY_FILE).exists():
         raise click.ClickException(
-            f"there is an {AUTHORITY} already: use it, or make another one in another directory"
+            f"there is an {CA_KEY_FILE} already: use it, or make another one in another directory"
         )
     passphrase = b""
     if asks_passphrase:
         passphrase = click.prompt(
             "Passphrase", hide_input=True, confirmation_prompt=True, err=True
         ).encode()
-    authority = Authority.new(now())
+    ca = CA.new(now())
     # The last file that is written is the one whose existence ends this command the next time.
-    _write(directory / CA, authority.certificate_pem, PUBLIC)
-    _issue(directory, authority, Principal(Kind.ADMIN, "admin"), None, b"", True, ())
-    _write(directory / AUTHORITY, authority.pem(passphrase), SECRET)
-    click.echo(f"{AUTHORITY}  signs all certificates: keep it here, never on a server")
+    _write(directory / CA_FILE, ca.certificate_pem, PUBLIC)
+    _issue(directory, ca, Principal(Kind.ADMIN, "admin"), None, b"", True, ())
+    _write(directory / CA_KEY_FILE, ca.pem(passphrase), SECRET)
+    click.echo(f"{CA_KEY_FILE}  signs all certificates: keep it here, never on a server")
     click.echo("admin.pem      is for you: kvcli --cert=admin.pem")
-    click.echo(f"{CA}         has no secret: it is for programs that use AMP without kvtwist")
+    click.echo(f"{CA_FILE}         has no secret: it is for programs that use AMP without kvtwist")
 
 
 def principals(
@@ -70,21 +70,21 @@ def issue(
     hosts: Sequence[str] = (),
 ) -> None:
     """Write ``NAME.pem`` for each of *principals*."""
-    authority = read_authority(directory)
+    ca = read_ca(directory)
     trusted = b"".join(b"".join(_certificates(path)) for path in also_trust)
     for principal in principals:
-        made = _issue(directory, authority, principal, days, trusted, overwrite, hosts)
+        made = _issue(directory, ca, principal, days, trusted, overwrite, hosts)
         click.echo(f"{principal.name}.pem  {_rights(principal)}, until {end_of(made):%Y-%m-%d}")
 
 
-def read_authority(directory: Path) -> Authority:
+def read_ca(directory: Path) -> CA:
     """Read ``authority.pem``, and ask for its passphrase if it has one."""
-    path = directory / AUTHORITY
+    path = directory / CA_KEY_FILE
     try:
         data = plain_pem(path.read_bytes())
     except FileNotFoundError:
         raise click.ClickException(
-            f"there is no {AUTHORITY} here: run 'kvcli cert init' first, or go to the directory "
+            f"there is no {CA_KEY_FILE} here: run 'kvcli cert init' first, or go to the directory "
             "where you ran it"
         ) from None
     except OSError as error:
@@ -93,9 +93,11 @@ def read_authority(directory: Path) -> Authority:
         raise click.ClickException(f"cannot use {path}: {error}") from error
     passphrase = None
     if b"ENCRYPTED" in data:
-        passphrase = click.prompt(f"Passphrase of {AUTHORITY}", hide_input=True, err=True).encode()
+        passphrase = click.prompt(
+            f"Passphrase of {CA_KEY_FILE}", hide_input=True, err=True
+        ).encode()
     try:
-        return Authority.read(data, passphrase)
+        return CA.read(data, passphrase)
     except (ValueError, TypeError) as error:
         why = "the passphrase is wrong" if passphrase is not None else "it is damaged"
         raise click.ClickException(f"cannot use {path}: {why}") from error
@@ -148,7 +150,7 @@ def _rights(principal: Principal) -> str:
 
 def _issue(
     directory: Path,
-    authority: Authority,
+    ca: CA,
     principal: Principal,
     days: int | None,
     also_trust: bytes,
@@ -156,12 +158,12 @@ def _issue(
     hosts: Sequence[str],
 ) -> Certificate:
     path = directory / f"{principal.name}.pem"
-    if path.name in (AUTHORITY, CA):
+    if path.name in (CA_KEY_FILE, CA_FILE):
         raise click.ClickException(f"{path} is the name of another file here: choose another name")
     if path.exists() and not overwrite:
         raise click.ClickException(f"{path} exists: use --force to replace it")
     days = days or (NODE_DAYS if principal.kind is Kind.NODE else CLIENT_DAYS)
-    data, made = authority.issue(principal, now(), days, hosts, also_trust)
+    data, made = ca.issue(principal, now(), days, hosts, also_trust)
     # First the list: a certificate that is missing there could not be revoked.
     try:
         issued.append(directory, f"{made.serial:X}", f"{end_of(made):%Y-%m-%d}", made.principal)

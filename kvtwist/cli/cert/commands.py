@@ -53,9 +53,9 @@ def init(passphrase: bool) -> None:
     Writes authority.pem, which signs all certificates; admin.pem for you; and ca.pem, which has no
     secret, for programs that use AMP without kvtwist.
     """
-    from kvtwist.cli.cert.cert import make_authority
+    from kvtwist.cli.cert.cert import make_ca
 
-    make_authority(Path(), passphrase)
+    make_ca(Path(), passphrase)
 
 
 @cert.command()

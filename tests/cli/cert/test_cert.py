@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 
-from kvtwist.cli.cert.authority import read_certificate
+from kvtwist.cli.cert.ca import read_certificate
 from kvtwist.cli.cert.issued import Issued, append
 from kvtwist.core.rights import read_principal
 from kvtwist.errors import ConfigurationError
@@ -114,7 +114,7 @@ class CertTests(CommandLineTestCase):
 
     def test_validity(self) -> None:
         """Nodes' certificates are valid for ten years, others for one, and none longer than the
-        authority."""
+        CA."""
         self.cert("init")
         self.cert("node", "node-1")
         self.cert("client", "web", "--days=7")
@@ -124,12 +124,12 @@ class CertTests(CommandLineTestCase):
             made = x509.load_pem_x509_certificate(Path(f"{name}.pem").read_bytes())
             days[name] = (made.not_valid_after_utc - made.not_valid_before_utc).days - 1
             ends[name] = made.not_valid_after_utc
-        del days["old"]  # it may have begun a second later than the authority
+        del days["old"]  # it may have begun a second later than the CA
         self.assertEqual(days, {"ca": 7300, "node-1": 3650, "admin": 365, "web": 7})
         self.assertEqual(ends["old"], ends["ca"])
 
     def test_passphrase(self) -> None:
-        """An encrypted authority needs its passphrase."""
+        """An encrypted CA needs its passphrase."""
         self.cert("init", "--passphrase", stdin=b"secret\nsecret\n")
         self.assertIn(b"ENCRYPTED", Path("authority.pem").read_bytes())
         self.cert("node", "node-1", stdin=b"secret\n")
@@ -137,8 +137,8 @@ class CertTests(CommandLineTestCase):
         self.assertEqual(code, 2)
         self.assertIn("the passphrase is wrong", err)
 
-    def test_two_authorities(self) -> None:
-        """For a change of authorities, a file trusts the old one, too."""
+    def test_two_cas(self) -> None:
+        """For a change of CAs, a file trusts the old one, too."""
         self.cert("init")
         Path("old").mkdir()
         for path in [*self.directory.glob("*.pem")]:
@@ -146,8 +146,8 @@ class CertTests(CommandLineTestCase):
         self.cert("init")
         self.cert("node", "node-1", "--also-trust=old/ca.pem")
         found = x509.load_pem_x509_certificates(Path("node-1.pem").read_bytes())
-        authorities = [Path(path).read_bytes() for path in ("ca.pem", "old/ca.pem")]
-        self.assertEqual(found[1:], [*map(x509.load_pem_x509_certificate, authorities)])
+        trusted_cas = [Path(path).read_bytes() for path in ("ca.pem", "old/ca.pem")]
+        self.assertEqual(found[1:], [*map(x509.load_pem_x509_certificate, trusted_cas)])
 
     def test_serials_to_revoke(self) -> None:
         """A name means all its certificates until now. A serial number means one."""

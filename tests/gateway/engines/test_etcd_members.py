@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.gateway.engines.etcd.members import FILES_SECONDS, Members
 from kvtwist.gateway.engines.etcd.settings import read_url
-from tests.wire.test_renewal import authority
+from tests.wire.test_renewal import ca
 
 
 class UncheckedTests(SynchronousTestCase):
@@ -18,7 +18,7 @@ class UncheckedTests(SynchronousTestCase):
             return members._context()
 
         clock, path = Clock(), Path(self.mktemp())
-        path.write_bytes(authority("root").pem)
+        path.write_bytes(ca("root").pem)
         members = Members(clock, read_url(f"etcds://127.0.0.1?cacert={path}"))
         with capturedLogs() as events:
             earlier = context()

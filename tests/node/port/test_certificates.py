@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
-from kvtwist.cli.cert.authority import Authority, now
+from kvtwist.cli.cert.ca import CA, now
 from kvtwist.client import Client, Condition, Get, Put
 from kvtwist.core.address import Address
 from kvtwist.core.rights import ALL_KEYS, Kind, Principal
@@ -182,7 +182,7 @@ class RefusalTests(SecureCase):
         self.assertIn(b"--http", transport.write.call_args.args[0])
         transport.loseConnection.assert_called_once_with()
 
-    def test_other_authority(self) -> None:
+    def test_other_ca(self) -> None:
         self.assertIn("the certificate is refused", self.trouble_of(cert=Certificates().admin()))
 
     def test_plain_node(self) -> None:
@@ -339,10 +339,10 @@ class NewFileTests(SecureCase):
         self.assertIn(Tls(new).own.serial, serials)
         self.assert_nothing_failed()
 
-    def test_new_authority_without_new_connections(self) -> None:
+    def test_new_ca_without_new_connections(self) -> None:
         """A node sees each step, although nobody connects. The last has no CA of the first."""
-        old, new = self.certificates.authority, Authority.new(now())
-        self.certificates.authority = new
+        old, new = self.certificates.ca, CA.new(now())
+        self.certificates.ca = new
         tls = self.cluster.nodes[1]._tls
         self.cluster.run(6)
         for also_trust in (old.certificate_pem, b""):
@@ -350,18 +350,18 @@ class NewFileTests(SecureCase):
             self.cluster.run(6)
             self.assertEqual(tls.own, Tls(path).own)
 
-    def test_new_authority(self) -> None:
-        """The authority is replaced in three steps: all trust the new one, all use it, and nobody
+    def test_new_ca(self) -> None:
+        """The CA is replaced in three steps: all trust the new one, all use it, and nobody
         trusts the old one. Each node restarts after each step."""
-        old, new = self.certificates.authority, Authority.new(now())
+        old, new = self.certificates.ca, CA.new(now())
         holders = [Principal(Kind.NODE, f"node-{number}") for number in (1, 2, 3)]
         holders.append(Principal(Kind.CLIENT, "tester", (), ALL_KEYS))
-        for authority, also_trust in (
+        for ca, also_trust in (
             (old, new.certificate_pem),
             (new, old.certificate_pem),
             (new, b""),
         ):
-            self.certificates.authority = authority
+            self.certificates.ca = ca
             for holder in holders:
                 self.certificates.file(holder, also_trust=also_trust)
             self.restart_all()

@@ -7,7 +7,7 @@ from datetime import timedelta
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cert.authority import now
+from kvtwist.cli.cert.ca import now
 from kvtwist.cli.cluster.status import status
 from kvtwist.cli.program import Invocation
 from kvtwist.cli.show import Printer

@@ -92,7 +92,7 @@ SnapshotPiece     yes    -     -        -      -        no     no      no     no
 """All requests are for keys that begin with ``a:``.
 
 The callers are: anybody at a node without a certificate; a program without a certificate; one with
-a certificate of another authority; one whose certificate has ended; one whose certificate was
+a certificate of another CA; one whose certificate has ended; one whose certificate was
 revoked; clients that may read ``a:``,
 write ``a:``, and write ``b:``; an admin; a node. ``-`` means that there is no connection."""
 
@@ -195,7 +195,7 @@ class Caller(Factory):
         there = endpoint(host, address or cluster.addresses[0], 1.0)
         if cert is not None:
             assert cluster.certificates is not None
-            there = SecureEndpoint(host, there, CarelessTls(cert, cluster.certificates.authority))
+            there = SecureEndpoint(host, there, CarelessTls(cert, cluster.certificates.ca))
         self.peer: RawPeer = cluster.network.result_of(there.connect(self))
 
     def buildProtocol(self, addr: object) -> Any:

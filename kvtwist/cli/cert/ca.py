@@ -1,6 +1,6 @@
 """Makes certificates, and reads what is in them.
 
-The *authority* is the key that signs all certificates of a cluster. It is one file, which never
+The *CA* is the key that signs all certificates of a cluster. It is one file, which never
 goes to a server. Nodes and clients read certificates without this module (`kvtwist.wire.tls`).
 """
 
@@ -32,7 +32,7 @@ from kvtwist.errors import ConfigurationError
 from kvtwist.storage.sync import sync
 from kvtwist.wire.tls import NODE_HOST, own_uris
 
-AUTHORITY_DAYS: Final = 20 * 365
+CA_DAYS: Final = 20 * 365
 NODE_DAYS: Final = 10 * 365
 """All nodes get their certificates on one day, so they all end on one day, too. That day must be
 far away."""
@@ -41,7 +41,7 @@ EARLY: Final = timedelta(days=1)
 """Certificates begin a day early, because the clocks of machines differ."""
 
 
-class Authority:
+class CA:
     """The key and the certificate that sign others."""
 
     def __init__(self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> None:
@@ -49,9 +49,9 @@ class Authority:
         self._certificate = certificate
 
     @classmethod
-    def new(cls, now: datetime) -> Authority:
+    def new(cls, now: datetime) -> CA:
         key = ec.generate_private_key(ec.SECP256R1())
-        # Each authority has its own name, so that a file can have the certificates of several.
+        # Each CA has its own name, so that a file can have the certificates of several.
         name = _subject(f"kvtwist authority {secrets.token_hex(4)}")
         usage = x509.KeyUsage(
             digital_signature=False,
@@ -65,15 +65,15 @@ class Authority:
             decipher_only=False,
         )
         builder = (
-            _builder(name, name, key.public_key(), now, now + timedelta(days=AUTHORITY_DAYS))
+            _builder(name, name, key.public_key(), now, now + timedelta(days=CA_DAYS))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(usage, critical=True)
         )
         return cls(key, builder.sign(key, SHA256()))
 
     @classmethod
-    def read(cls, data: bytes, passphrase: bytes | None = None) -> Authority:
-        """:raises ValueError: when *data* has no authority, or *passphrase* is wrong.
+    def read(cls, data: bytes, passphrase: bytes | None = None) -> CA:
+        """:raises ValueError: when *data* has no CA, or *passphrase* is wrong.
         :raises TypeError: when the key needs a passphrase and there is none, or the other way.
         """
         key = load_pem_private_key(data, passphrase)
@@ -101,7 +101,7 @@ class Authority:
         """Make a certificate for *principal*.
 
         :param hosts: more host names, for a node.
-        :param also_trust: certificates of other authorities, for the file.
+        :param also_trust: certificates of other CAs, for the file.
         :returns: the content of the file, and what the certificate says.
         """
         key = ec.generate_private_key(ec.SECP256R1())
