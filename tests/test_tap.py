@@ -802,15 +802,15 @@ class FatalErrorTests(ProcessTestCase):
             self.assertRaises(SystemExit, call, *arguments)
         leave.assert_called_once_with(1)
 
-    def stranger(self) -> tuple[NodeProcess, ProcessReactor]:
+    def unknown_node(self) -> tuple[NodeProcess, ProcessReactor]:
         """Return a node that was missing when its cluster was founded."""
         self.cluster.found()
         mine = Address("10.0.0.3", 8001)
         return self.process(3, founders=(*self.cluster.addresses, mine))
 
-    def test_stranger(self) -> None:
+    def test_unknown_node(self) -> None:
         """A node that its cluster does not know ends its process."""
-        process, reactor = self.stranger()
+        process, reactor = self.unknown_node()
         self.start(process)
         self.network.run(2)
         self.assert_has_given_up(reactor, "created without node-3 at 10.0.0.3:8001")
@@ -818,7 +818,7 @@ class FatalErrorTests(ProcessTestCase):
 
     def test_logged(self) -> None:
         """The reason is also in the log, because a daemon has no terminal."""
-        process, _ = self.stranger()
+        process, _ = self.unknown_node()
         with capturedLogs() as events:
             self.start(process)
             self.network.run(2)
@@ -844,7 +844,7 @@ class FatalErrorTests(ProcessTestCase):
 
     def test_before_the_reactor_runs(self) -> None:
         """A node that fails before the reactor runs also ends its process."""
-        process, reactor = self.stranger()
+        process, reactor = self.unknown_node()
         reactor.running = False
         self.start(process)
         self.network.run(2)
@@ -865,7 +865,7 @@ class FatalErrorTests(ProcessTestCase):
         """The exit code is right, even if all standard streams are closed."""
         self.patch(sys, "__stdout__", None)
         self.patch(sys, "__stderr__", None)
-        process, _ = self.stranger()
+        process, _ = self.unknown_node()
         self.start(process)
         self.network.run(2)
         ((call, *arguments),) = self.at_exit

@@ -1,4 +1,4 @@
-"""The lock of a data directory: only one process writes there, and no stranger can.
+"""The lock of a data directory: only one process writes there, and no other user can.
 
 The directory has everything that a node knows about itself. A user who can change it could exchange
 the whole store, or add a link that makes the node overwrite another file. Root and the
@@ -66,7 +66,7 @@ def _make(directory: Path) -> None:
 
 
 def check_users(directory: Path) -> None:
-    """:raises ConfigurationError: a stranger can write in *directory*."""
+    """:raises ConfigurationError: another user can write in *directory*."""
     status, me = directory.stat(), os.geteuid()
     is_our_group = status.st_gid in (os.getegid(), *os.getgroups())
     is_volume = status.st_uid == 0 and is_our_group and status.st_mode & 0o070 == 0o070

@@ -233,8 +233,8 @@ class ClientTests(SynchronousTestCase):
         """A client whose peers belong to two clusters uses only that of the majority."""
         alone = MemoryCluster.__new__(MemoryCluster)
         alone.__dict__.update(self.cluster.__dict__)
-        stranger = Address("10.0.5.1", PORT)
-        alone.start_node(7, listen=stranger, founders=(stranger,))
+        unknown_address = Address("10.0.5.1", PORT)
+        alone.start_node(7, listen=unknown_address, founders=(unknown_address,))
         self.cluster.run(1)
         host = self.cluster.network.host(CLIENT_IP)
         peers = f"10.0.5.1:{PORT},10.0.0.1:{PORT},10.0.0.2:{PORT}"
@@ -246,7 +246,7 @@ class ClientTests(SynchronousTestCase):
             self.cluster.crash(number)
         self.cluster.run(0.1)
         self.error(Unavailable, client.put(key, "w"), 5.6)
-        held = self.result(client_status(self.cluster, stranger))
+        held = self.result(client_status(self.cluster, unknown_address))
         self.assertEqual(held["key_count"], 0)
 
     def test_two_clusters_answer_at_the_same_moment(self) -> None:

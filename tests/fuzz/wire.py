@@ -1,4 +1,5 @@
-"""Fuzzes what reads bytes from strangers: the box reader, the codecs, a whole connection.
+"""Fuzzes what reads bytes from unauthenticated clients: the box reader, the codecs, a whole
+connection.
 
     python -m tests.fuzz.wire [seconds]
 

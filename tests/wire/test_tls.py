@@ -77,9 +77,9 @@ class FileTests(TlsTestCase):
         self.assert_unusable(Path("missing.pem"), "cannot read missing.pem: No such file")
         ended = self.certificates.ended(ANNA)
         self.assert_unusable(ended, "has expired", "the clock of this machine says 20")
-        stranger = Certificates().admin()
+        foreign_certificate = Certificates().admin()
         mixed = self.certificates.directory / "mixed.pem"
-        own, _, _ = stranger.read_text().partition("-----END CERTIFICATE-----\n")
+        own, _, _ = foreign_certificate.read_text().partition("-----END CERTIFICATE-----\n")
         trusted = self.certificates.ca.certificate_pem.decode()
         mixed.write_text(f"{own}-----END CERTIFICATE-----\n{trusted}")
         self.assert_unusable(mixed, "unable to get local issuer certificate")

@@ -139,7 +139,7 @@ async def decommission(
     :param join_wait: waits for joining members that must take their place.
     """
     topology = await _map_after_joins(client, peers, names, wait or join_wait)
-    members, strangers = _known(topology, names)
+    members, unknown_names = _known(topology, names)
     if members:
         await client.change_map(
             "decommission", *(topology.member(each).full_name for each in members)
@@ -148,7 +148,7 @@ async def decommission(
     if wait is not None:
         await _wait_until_gone(client, peers, members, wait)
         _say(printer, members, "left", "has left")
-    return _report_strangers(printer, topology, strangers)
+    return _report_unknown_names(printer, topology, unknown_names)
 
 
 async def _map_after_joins(
@@ -171,14 +171,14 @@ async def remove(
     client: Client, printer: Printer, peers: str, name: str, join_wait: Wait | None = None
 ) -> int:
     topology = await _map_after_joins(client, peers, [name], join_wait)
-    members, strangers = _known(topology, [name])
+    members, unknown_names = _known(topology, [name])
     if members:
         await client.change_map("remove", members[name])
         text = "is removed, and other members get its replicas now"
         if topology.member(name).state == LEAVING:
             text = "is leaving already: kvcli member list shows what is left to do"
         _say(printer, members, "leaving", text)
-    return _report_strangers(printer, topology, strangers)
+    return _report_unknown_names(printer, topology, unknown_names)
 
 
 async def recommission(client: Client, printer: Printer, peers: str, names: Sequence[str]) -> int:
@@ -204,12 +204,14 @@ def _say(printer: Printer, names: Iterable[str], state: str, text: str) -> None:
             printer.line(f"{name} {text}")
 
 
-def _report_strangers(printer: Printer, topology: Topology, strangers: Sequence[str]) -> int:
+def _report_unknown_names(
+    printer: Printer, topology: Topology, unknown_names: Sequence[str]
+) -> int:
     """A name may be wrong, or its member has left already: a script must notice the first."""
     members = listed(member.name for member in topology.members)
-    for name in strangers:
+    for name in unknown_names:
         printer.error(f"{name or 'the empty name'} is not a member: the cluster has {members}")
-    return EXIT_NOT_FOUND if strangers else EXIT_OK
+    return EXIT_NOT_FOUND if unknown_names else EXIT_OK
 
 
 async def _wait_until_gone(client: Client, peers: str, names: Collection[str], wait: Wait) -> None:

@@ -144,7 +144,7 @@ def _lines(
     )
     yield ""
     yield from _member_lines(survey, partition_map, verdicts, columns_max)
-    yield from _strangers(partition_map, survey.answers)
+    yield from _unknown_addresses(partition_map, survey.answers)
     yield from _other_peers(survey)
     yield from _version_lines(survey, settings.durable and not partition_map.engine)
     yield from notes
@@ -268,7 +268,7 @@ def _or_dash(number: int | None) -> str:
     return "-" if number is None else f"{number:,}"
 
 
-def _strangers(
+def _unknown_addresses(
     partition_map: PartitionMap, answers: Mapping[Target, Values | str]
 ) -> Iterator[str]:
     """Report addresses that were asked but belong to no member."""

@@ -6,9 +6,10 @@ few seconds. `Admission` then decides whether the connection may stay.
 **A burst must not stop Raft.** Each step of a TLS handshake needs a turn. Turns get a measured
 slice of each reactor iteration, and the other callers wait. Handshakes that have begun go first.
 
-**Strangers must not keep a member out.** When all places are taken, the IP address with the most of
-them loses its oldest one. The next handshake belongs to the address that has the fewest places. Its
-callers go in the order of arrival, but the latest goes first if the node cannot serve them all.
+**Unauthenticated clients must not keep a member out.** When all places are taken, the IP address
+with the most of them loses its oldest one. The next handshake belongs to the address that has the
+fewest places. Its callers go in the order of arrival, but the latest goes first if the node cannot
+serve them all.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ class Member(Interface):
 M = TypeVar("M", bound=Member)
 
 
-class _Stranger(NamedTuple):
+class _Unauthenticated(NamedTuple):
     """A connection before its login. *outer* is what TCP talks to."""
 
     outer: Any
@@ -69,7 +69,7 @@ class Connections(Factory, Generic[M]):
         self._refusal = refusal
         self._warn = warn
         self._logins = Logins(reactor)
-        self._strangers: dict[M, _Stranger] = {}
+        self._unauthenticated: dict[M, _Unauthenticated] = {}
         self._all_ended: Deferred[None] | None = None
         self._evicted_total = 0
         self.hosts: dict[M, str] = {}
@@ -81,9 +81,9 @@ class Connections(Factory, Generic[M]):
         if len(self.hosts) >= limit:
             self.rejected_total += 1
             self._warn(f"{host}: over --connections-max={limit}")
-            if not self._strangers:
+            if not self._unauthenticated:
                 return _Refusal(self._refusal) if self.tls is None else None
-            self._dismiss(next(iter(self._strangers)))  # they must not keep clients out
+            self._dismiss(next(iter(self._unauthenticated)))  # they must not keep clients out
         connection = self._make()
 
         def failed(error: HelloRefused | None) -> None:
@@ -94,11 +94,11 @@ class Connections(Factory, Generic[M]):
         outer = connection if self.tls is None else self.tls.wrap(connection, failed)
         timeout = self._reactor.callLater(LOGIN_SECONDS_MAX, self._dismiss, connection)
         self.hosts[connection] = host
-        self._strangers[connection] = _Stranger(outer, timeout)
+        self._unauthenticated[connection] = _Unauthenticated(outer, timeout)
         return outer
 
     def _dismiss(self, connection: M) -> None:
-        self._strangers[connection].outer.transport.abortConnection()
+        self._unauthenticated[connection].outer.transport.abortConnection()
         self.ended(connection)
 
     def may_log_in(self, connection: M) -> bool:
@@ -111,9 +111,9 @@ class Connections(Factory, Generic[M]):
         self._logins.failed(self.hosts[connection], secret)
 
     def authenticated(self, connection: M) -> None:
-        stranger = self._strangers.pop(connection, None)
-        if stranger is not None and stranger.timeout.active():
-            stranger.timeout.cancel()
+        unauthenticated = self._unauthenticated.pop(connection, None)
+        if unauthenticated is not None and unauthenticated.timeout.active():
+            unauthenticated.timeout.cancel()
 
     def ended(self, connection: M) -> None:
         """It is closed, and none of its requests runs."""
@@ -141,7 +141,7 @@ class Connections(Factory, Generic[M]):
 
     async def drain(self, seconds_max: float) -> None:
         """Finish all connections, and wait for their end."""
-        for connection in [*self._strangers]:
+        for connection in [*self._unauthenticated]:
             self._dismiss(connection)
         if self.hosts:
             ended: Deferred[None] = Deferred(lambda cancelled: cancelled.callback(None))

@@ -93,7 +93,7 @@ class Connection(Protocol):
         self._buffered_bytes = 0  # in the transport
         self._counted_bytes = 0
         self._next_turn: Any = None
-        self._is_stranger = True
+        self._is_unauthenticated = True
         self._is_reading = True
         self._has_input_ended = self._has_output_ended = False
         self.deadline = math.inf
@@ -122,7 +122,9 @@ class Connection(Protocol):
 
     def advance(self) -> None:
         if self._state <= _RECEIVING and self._next_turn is None:
-            if self._input and (not self._is_stranger or self._owner.connections.may_log_in(self)):
+            if self._input and (
+                not self._is_unauthenticated or self._owner.connections.may_log_in(self)
+            ):
                 self._parse()
             if self._has_input_ended and not self._input and self._state <= _RECEIVING:
                 self._close()
@@ -158,8 +160,8 @@ class Connection(Protocol):
     def _admit(self, request: Incoming) -> int:
         self._is_head = request.method == b"HEAD"
         body_bytes_max = self._owner.admit(request)
-        if self._is_stranger:
-            self._is_stranger = False
+        if self._is_unauthenticated:
+            self._is_unauthenticated = False
             self._owner.connections.authenticated(self)
         if SLICE_BYTES < request.announced_bytes <= body_bytes_max:
             self._check_room(request.announced_bytes)

@@ -29,7 +29,7 @@ from kvtwist.proxies.redis.resp import Error, Parser, Reply, Request, encode, si
 from kvtwist.proxies.redis.session import Session
 from kvtwist.wire.connection.direct_write import write_directly
 
-STRANGER_BYTES_MAX: Final = 16 << 10
+UNAUTHENTICATED_BYTES_MAX: Final = 16 << 10
 """The size limit of a request, and of unread replies, until the client has given the password."""
 UNREAD_SECONDS_MAX: Final = 30.0
 LINGER_SECONDS: Final = 1.0
@@ -79,7 +79,7 @@ class Connection(Protocol):
         self._owner = owner
         self._limits = owner.limits
         self._session = session
-        self._parser = Parser(STRANGER_BYTES_MAX)
+        self._parser = Parser(UNAUTHENTICATED_BYTES_MAX)
         self._requests: deque[Request] = deque()
         self._sizes: deque[int] = deque()  # of those, and of the ones that run
         self._request_bytes = 0
@@ -88,7 +88,7 @@ class Connection(Protocol):
         self._unread_bytes = 0
         self._is_congested = False
         self._stall: Any = None
-        self._is_stranger = True
+        self._is_unauthenticated = True
         self._is_reading = True
         self._is_running = False
         self._is_advancing = False
@@ -158,11 +158,11 @@ class Connection(Protocol):
         session, requests = self._session, self._requests
         try:
             while not session.is_over:
-                if self._parser.has_input or self._is_stranger:
+                if self._parser.has_input or self._is_unauthenticated:
                     self._read_ahead()
                 if self._is_running or not requests or (self._unread_bytes and self._is_stalled()):
                     break
-                if self._is_stranger and not self._may_log_in():
+                if self._is_unauthenticated and not self._may_log_in():
                     break
                 result = session.take(requests)
                 if (secret := session.login.wrong_secret) is not None:
@@ -181,10 +181,11 @@ class Connection(Protocol):
         self._settle()
 
     def _read_ahead(self) -> None:
-        """A stranger's next request may be ``AUTH``, which raises the limits for those after it."""
+        """An unauthenticated client's next request may be ``AUTH``, which raises the limits for
+        those after it."""
         parser = self._parser
-        if self._is_stranger and self._session.login.is_authenticated:
-            self._is_stranger, parser.bytes_max = False, self._limits.request_bytes_max
+        if self._is_unauthenticated and self._session.login.is_authenticated:
+            self._is_unauthenticated, parser.bytes_max = False, self._limits.request_bytes_max
             self._owner.connections.authenticated(self)
         while parser.has_input and self._broken is None and not self._is_full():
             try:
@@ -198,18 +199,22 @@ class Connection(Protocol):
                 self._request_bytes += size
 
     def _may_log_in(self) -> bool:
-        """A stranger that has gone does not wait for its turn."""
+        """An unauthenticated client that has gone does not wait for its turn."""
         may = self._owner.connections.may_log_in(self)
         if not may and self._phase is not _Phase.OPEN:
             self._session.is_over = True
         return may
 
     def _is_full(self) -> bool:
-        depth_max = 1 if self._is_stranger else self._limits.pipeline_max
+        depth_max = 1 if self._is_unauthenticated else self._limits.pipeline_max
         return len(self._requests) >= depth_max or self._request_bytes >= self._parser.bytes_max
 
     def _is_stalled(self) -> bool:
-        limit = STRANGER_BYTES_MAX if self._is_stranger else self._limits.reply_bytes_unread_max
+        limit = (
+            UNAUTHENTICATED_BYTES_MAX
+            if self._is_unauthenticated
+            else self._limits.reply_bytes_unread_max
+        )
         if self._unread_bytes > limit:
             self._wait_for_reader()
         return self._stall is not None

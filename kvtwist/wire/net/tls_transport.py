@@ -1,7 +1,7 @@
 """TLS between a TCP transport and the protocol of a connection.
 
 To TCP this is a protocol, and to the protocol above it is a transport. That protocol exists only
-after the TLS handshake, so no byte of a stranger reaches it.
+after the TLS handshake, so no byte of an unauthenticated client reaches it.
 
 Twisted has such a layer, too. It writes each piece by itself, and it needs pyOpenSSL in every
 client (docs/internals/rejected.md).

@@ -192,7 +192,7 @@ class MemberTests(StatusTestCase):
         for number, line in enumerate(lines, start=1):
             self.assertEqual(line, f"{ip_of(number)}:8001: connection refused")
 
-    def test_stranger(self) -> None:
+    def test_unknown_node(self) -> None:
         """A node of another cluster in ``--peers`` is not shown as a member."""
         other = Address("10.0.0.9", PORT)
         self.cluster.start_node(9, founders=(other,), listen=other)
@@ -222,7 +222,7 @@ class MemberTests(StatusTestCase):
         self.assertEqual(lines[6], rf"{other} is not in this cluster: it is x\nall is well\u202e")
         self.assertEqual(len(lines), 7)
 
-    def test_keys_of_a_stranger(self) -> None:
+    def test_keys_of_an_unknown_node(self) -> None:
         """The keys of another cluster's node are not counted."""
         other = Address("10.0.0.9", PORT)
         self.cluster.start_node(9, founders=(other,), listen=other)

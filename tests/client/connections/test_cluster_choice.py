@@ -47,7 +47,7 @@ class ChoiceCase(SynchronousTestCase):
 
 
 class MajorityTests(ChoiceCase):
-    def test_the_stranger_answers_first(self):
+    def test_the_unknown_node_answers_first(self):
         self.freeze(1, 2, seconds=0.3)
         with capturedLogs() as events:
             self.assertEqual(self.chosen(3, 1, 2), self.ours)
@@ -118,7 +118,7 @@ class ExpectedIdTests(ChoiceCase):
         self.assertEqual(self.chosen(3, 2, 1, cluster_id=self.ours[:8].upper()), self.ours)
         self.assertLess(self.seconds, 0.05)
 
-    def test_only_the_stranger_answers(self):
+    def test_only_the_unknown_node_answers(self):
         with patch.dict(os.environ, KVTWIST_CLUSTER_ID=self.ours[:8]):
             error = self.assertRaises(Unavailable, self.chosen, 3, timeout_seconds=0.3)
             self.assertIn(f"cluster {self.other[:8]}, not to {self.ours[:8]}", str(error))

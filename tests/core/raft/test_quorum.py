@@ -75,7 +75,7 @@ class QuorumTests(SynchronousTestCase):
 
     def test_other_replicas(self) -> None:
         """Votes of other replicas do not count."""
-        strangers = dict.fromkeys(range(10, 20), True)
-        self.assertIs(election((1, 2, 3), {1: True, **strangers}), Election.UNDECIDED)
-        strangers = dict.fromkeys(range(10, 20), False)
-        self.assertIs(election((1, 2, 3), {1: True, **strangers}), Election.UNDECIDED)
+        unknown_voters = dict.fromkeys(range(10, 20), True)
+        self.assertIs(election((1, 2, 3), {1: True, **unknown_voters}), Election.UNDECIDED)
+        unknown_voters = dict.fromkeys(range(10, 20), False)
+        self.assertIs(election((1, 2, 3), {1: True, **unknown_voters}), Election.UNDECIDED)

@@ -189,12 +189,14 @@ class BootstrapTests(SynchronousTestCase):
         with network.cut(CLIENT_IP, ip_of(1)), network.cut(CLIENT_IP, ip_of(2)):
             network.result_of(client.put(cluster.key_of(2), "v"))
 
-    def test_a_stranger_to_a_founded_cluster(self) -> None:
+    def test_a_node_unknown_to_a_founded_cluster(self) -> None:
         """A node that the founded cluster does not include stops, and says why."""
         cluster = MemoryCluster(size=2)
         cluster.found()
-        stranger = Address(ip_of(9), PORT)
-        cluster.start_node(9, listen=stranger, founders=(*cluster.addresses, stranger))
+        unknown_address = Address(ip_of(9), PORT)
+        cluster.start_node(
+            9, listen=unknown_address, founders=(*cluster.addresses, unknown_address)
+        )
         cluster.run(2)
         self.assertIn("created without node-9", str(cluster.fatal_errors["node-9"]))
 

@@ -13,7 +13,7 @@ from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.node.port.test_limits import warnings
 
 CONNECTIONS_MAX = 40
-STRANGERS = [f"10.0.2.{number}" for number in range(9)]
+UNKNOWN_ADDRESSES = [f"10.0.2.{number}" for number in range(9)]
 
 
 class IdleConnection(Protocol):
@@ -53,7 +53,7 @@ class PlacesTests(SynchronousTestCase):
     def test_members_find_a_place(self) -> None:
         """Idle connections from many addresses do not keep a member out."""
         for number in (2, 3, 2):
-            self.assert_comes_back(number, *STRANGERS)
+            self.assert_comes_back(number, *UNKNOWN_ADDRESSES)
 
     def test_members_find_a_place_from_a_busy_address(self) -> None:
         """Idle connections from the address of a member do not keep it out."""
@@ -62,7 +62,7 @@ class PlacesTests(SynchronousTestCase):
 
     def test_a_client_is_told_why(self) -> None:
         """A refused client learns which setting is the reason."""
-        self.fill(*STRANGERS)
+        self.fill(*UNKNOWN_ADDRESSES)
         client = self.cluster.client(1, timeout_seconds=1.0)
         with warnings() as lines:
             error = self.assertRaises(Unavailable, self.cluster.network.result_of, client.get("k"))

@@ -172,7 +172,7 @@ class SenderTests(TransportCase):
         self.assertEqual(self.came, [(self.group.id, self.heartbeat())])
         self.assertEqual(self.transport.dropped_message_count, 0)
 
-    def test_messages_of_strangers(self) -> None:
+    def test_messages_of_unknown_nodes(self) -> None:
         """All messages are dropped from a client, an unknown name, a member's name with another
         identity, and a connection without `Hello`."""
         for connection in (
@@ -247,14 +247,14 @@ class LargeBoxTests(TransportCase):
 
     def test_members_may_send_large_boxes(self) -> None:
         """Only members may send large boxes."""
-        member, stranger, client = (
+        member, unknown_node, client = (
             self.add_connection(),
             self.add_connection("node-2", "f" * 32),
             self.add_connection("", "0" * 32),
         )
-        self.assertEqual(self.boxes(member, stranger, client), [True, False, False])
+        self.assertEqual(self.boxes(member, unknown_node, client), [True, False, False])
         self.assertTrue(self.transport.accepts_large_boxes(member))
-        self.assertFalse(self.transport.accepts_large_boxes(stranger))
+        self.assertFalse(self.transport.accepts_large_boxes(unknown_node))
 
     def test_only_on_a_few_connections(self) -> None:
         """Only the latest few connections of a member accept large boxes. Any program can learn a

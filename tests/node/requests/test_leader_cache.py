@@ -38,9 +38,9 @@ class LeaderCacheTests(SynchronousTestCase):
         self.partitions = FakePartitions()
         self.topology = topology
         self.row = [each.name for each in topology.replicas(0)]
-        self.stranger = next(each.name for each in members if each.name not in self.row)
+        self.other_member = next(each.name for each in members if each.name not in self.row)
         self.leaders = LeaderCache(
-            self.stranger, topology, self.partitions, self.partitions.is_alive
+            self.other_member, topology, self.partitions, self.partitions.is_alive
         )
 
     def leader_of(self, *excluded: str) -> str | None:
@@ -91,7 +91,7 @@ class LeaderCacheTests(SynchronousTestCase):
 
     def test_an_impossible_leader(self) -> None:
         """A member without a replica, or an unknown name, is never taken for the leader."""
-        for name in (self.stranger, "nobody", ""):
+        for name in (self.other_member, "nobody", ""):
             self.leaders.learn(0, self.row[2])
             self.leaders.learn(0, name)
             self.assertEqual(self.leader_of(), self.row[0])

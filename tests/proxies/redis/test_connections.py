@@ -148,14 +148,14 @@ class ConnectionTests(ProxyTestCase):
         self.assertEqual(self.ask("QUIT", first), "+OK")
         self.assertEqual(self.ask("PING", self.connect(port)), "+PONG")
 
-    def test_strangers(self):
+    def test_unauthenticated_clients(self):
         """They have little memory and time, and keep nobody out."""
         port, value = self.start(Limits(connections_max=2), password=b"p"), b"v" * 20_000
-        oldest, stranger, client = [self.connect(port) for _ in range(3)]
+        oldest, unauthenticated, client = [self.connect(port) for _ in range(3)]
         self.assertEqual(self.wait(client.pipeline("AUTH p", ["SET", "k", value])), ["+OK"] * 2)
-        self.assertEqual((oldest.is_closed, stranger.is_closed), (True, False))
-        stranger.transport.write(request(["AUTH", value])[:-1])
+        self.assertEqual((oldest.is_closed, unauthenticated.is_closed), (True, False))
+        unauthenticated.transport.write(request(["AUTH", value])[:-1])
         self.cluster.advance(1)
         self.assertLess(self.proxy.connections.held_bytes, 100)
         self.cluster.advance(10)
-        self.assertEqual((stranger.is_closed, client.is_closed), (True, False))
+        self.assertEqual((unauthenticated.is_closed, client.is_closed), (True, False))

@@ -43,5 +43,5 @@ class UnsupportedTests(ProxyTestCase):
         self.assertEqual(self.logged("HGET k f"), ["HGET"])
 
     def test_not_before_the_login(self):
-        stranger = self.connect(self.start(password=b"p"))
-        self.assertEqual(self.logged("HSET k f v", caller=stranger), [])
+        unauthenticated = self.connect(self.start(password=b"p"))
+        self.assertEqual(self.logged("HSET k f v", caller=unauthenticated), [])

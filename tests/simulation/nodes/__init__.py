@@ -12,7 +12,7 @@ clients' histories are checked.
 * `scanner`, `watcher`, `lock_users`: programs with one task each
 * `history`: the requests and answers of all clients
 * `supervised`: machines that start their nodes again
-* `faults`: causes failures; `strangers` has hosts that are not members
+* `faults`: causes failures; `unknown_nodes` has hosts that are not members
 * `lasting`: faults that stay, and the client that must be served meanwhile
 * `world`: the network, with a name server
 * `operator`: changes the members; `membership` has the rules for that

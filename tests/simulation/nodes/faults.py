@@ -27,8 +27,8 @@ from tests.simulation.nodes.operator import Operator, calm
 from tests.simulation.nodes.plan import FAULTS, Plan
 from tests.simulation.nodes.rollbacks import Rollbacks
 from tests.simulation.nodes.stock import StockProcess
-from tests.simulation.nodes.strangers import Stranger, forged
 from tests.simulation.nodes.supervised import PORT, SupervisedMachine, swap_ips
+from tests.simulation.nodes.unknown_nodes import UnknownNode, forged
 from tests.simulation.nodes.watching import STEPS, SWITCH_STEPS
 from tests.simulation.nodes.world import World
 from tests.simulation.raft.network import SHAPES, between
@@ -83,7 +83,7 @@ class Nemesis:
         self._clients = clients
         self._history = history
         self._inspector = inspector
-        self._strangers = 0
+        self._unknown_nodes = 0
         self._away: list[SupervisedMachine] = []
         self._is_over = False
         self._cuts = 0
@@ -590,17 +590,19 @@ class Nemesis:
 
     # -- what others do -------------------------------------------------------------------------
 
-    def _stranger(self) -> None:
+    def _unknown_node(self) -> None:
         """A host that is not a member sends messages in a replica's name (R11)."""
         machine, topology = self._someone(), self._inspector.ledger.topology
         if machine is None or topology is None:
             return
         messages = list(forged(self._inspector.present(machine.name)))
         if messages:
-            self._strangers += 1
-            self._note("stranger", machine.name, len(messages))
-            stranger = Stranger(self._network, f"10.0.9.{self._strangers}", machine.address)
-            stranger.say(bytes.fromhex(topology.cluster_id), messages)
+            self._unknown_nodes += 1
+            self._note("unknown_node", machine.name, len(messages))
+            unknown_node = UnknownNode(
+                self._network, f"10.0.9.{self._unknown_nodes}", machine.address
+            )
+            unknown_node.say(bytes.fromhex(topology.cluster_id), messages)
 
     # -- moves ----------------------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ FAULTS = (
     "disk_full",
     "client_crash",
     "client_freeze",
-    "stranger",
+    "unknown_node",
     "address",
     "replica_stop",
     "aimed_crash",

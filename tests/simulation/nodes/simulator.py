@@ -54,7 +54,7 @@ MINIMUM_PER_RUN = {
     "fault: disk_full": 0.1,
     "fault: client_crash": 0.1,
     "fault: client_freeze": 0.1,
-    "fault: stranger": 0.1,
+    "fault: unknown_node": 0.1,
     "fault: replica_stop": 0.1,
     "fault: aimed_crash": 0.1,
     "fault: one_way": 0.1,

@@ -135,7 +135,9 @@ FOUND_BY = {
     "status_ignores_links": "simulation.nodes.test_accidents.AccidentTests.test_one_way",
     "stock_client_sees_generation": "node.controller.test_moves.MoveTests.test_two_maps_at_once",
     "stopped_new_replica_awaited": "core.controller.test_planner.NewReplicaTests.test_stopped",
-    "strangers_are_heard": "node.replication.test_transport.SenderTests.test_messages_of_strangers",
+    "unknown_nodes_are_heard": (
+        "node.replication.test_transport.SenderTests.test_messages_of_unknown_nodes"
+    ),
     "told_before_synced": (
         "node.replication.test_raft_partitions.RestartTests.test_nothing_is_answered_before_its_sync"
     ),

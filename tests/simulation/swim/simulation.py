@@ -1,4 +1,4 @@
-"""Random runs: members fail in all ways, and strangers tell lies. Then the faults end.
+"""Random runs: members fail in all ways, and unknown nodes tell lies. Then the faults end.
 
 `run` raises `Violation` if a rule is broken. The name of the rule is that of the function or method
 that checks it.

@@ -76,7 +76,7 @@ class Peer(Factory):
             connection.close()
 
 
-class Stranger(Factory):
+class UnknownNode(Factory):
     """A program that is not a node.
 
     :param greeting: what it sends first.
@@ -98,16 +98,16 @@ class Stranger(Factory):
 class _Strange(Protocol):
     transport: Any
 
-    def __init__(self, stranger: Stranger) -> None:
-        self._stranger = stranger
+    def __init__(self, unknown_node: UnknownNode) -> None:
+        self._unknown_node = unknown_node
 
     def connectionMade(self) -> None:
-        if self._stranger.greeting:
-            self.transport.write(self._stranger.greeting)
+        if self._unknown_node.greeting:
+            self.transport.write(self._unknown_node.greeting)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._stranger.answer:
-            self.transport.write(self._stranger.answer)
+        if self._unknown_node.answer:
+            self.transport.write(self._unknown_node.answer)
             self.transport.loseConnection()
 
 
@@ -430,25 +430,25 @@ class HandshakeTests(LinkTestCase):
 
     def test_something_else_at_the_port(self) -> None:
         """If another program listens at the port, `Link.trouble` says so."""
-        for stranger in (
-            Stranger(greeting=HTTP_WORDS),
-            Stranger(answer=HTTP_WORDS),
-            Stranger(greeting=b"SSH-2.0-OpenSSH_9.2\r\n"),
-            Stranger(greeting=bytes(range(255, 0, -1))),
+        for unknown_node in (
+            UnknownNode(greeting=HTTP_WORDS),
+            UnknownNode(answer=HTTP_WORDS),
+            UnknownNode(greeting=b"SSH-2.0-OpenSSH_9.2\r\n"),
+            UnknownNode(greeting=bytes(range(255, 0, -1))),
         ):
             self.setUp()
-            self.there.listenTCP(PORT, stranger)
+            self.there.listenTCP(PORT, unknown_node)
             with capturedLogs():
                 self.link.start()
                 self.network.run(5.0)
             self.assertIn("our protocol", self.link.trouble)
-            self.assertGreater(stranger.met, 3)
-            self.assertLess(stranger.met, 20)
+            self.assertGreater(unknown_node.met, 3)
+            self.assertLess(unknown_node.met, 20)
             self.assert_stops()
 
     def test_something_that_hangs_up(self) -> None:
         """If the other program only closes the connection, the link says that."""
-        self.there.listenTCP(PORT, Stranger(answer=b"\0\0"))
+        self.there.listenTCP(PORT, UnknownNode(answer=b"\0\0"))
         self.link.start()
         self.network.run(3.0)
         self.assertIsNone(self.link.connection)

@@ -18,7 +18,7 @@ from kvtwist.wire.codecs.raft_codec import write_messages
 from kvtwist.wire.commands import RaftMessages
 
 
-class Stranger:
+class UnknownNode:
     """A host that sends messages to a node, once."""
 
     def __init__(self, network: Network, ip: str, node: Address) -> None:
