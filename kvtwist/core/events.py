@@ -1,6 +1,7 @@
 """What has happened on a node, as data.
 
-`kvtwist.core.story` makes sentences of events. The log, ``kvcli events`` and the page show these.
+`kvtwist.core.timeline` makes sentences of events. The log, ``kvcli events`` and the page show
+these.
 
 Each kind of event has its own fields. Members are names, and partitions are numbers. The meta group
 has no events.

@@ -22,8 +22,8 @@ from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.prefix_deletes import PrefixDeletes
 from kvtwist.node.monitoring.responders import Reports, StatusResponders
 from kvtwist.node.monitoring.sampler import Sampler
-from kvtwist.node.monitoring.story_log import StoryLog
 from kvtwist.node.monitoring.tallies import Tallies
+from kvtwist.node.monitoring.timeline_log import TimelineLog
 from kvtwist.node.port.access import responders_by_kind
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.port.expiring_certificates import ExpiringCertificates
@@ -117,7 +117,7 @@ class Parts:
         if raft:
             raft.revocations.on_change = self._close_revoked
         self.asker = Asker(reactor, self.cluster.me, self.peers, responders[Kind.NODE])
-        self._story_log = StoryLog(
+        self._timeline_log = TimelineLog(
             reactor, self.events, self.peers, shared.seconds, assembly.reports.copying
         )
         self.metrics = None
@@ -144,14 +144,14 @@ class Parts:
             shared.arrival.report,
             self._reach_members,
             *assembly.when_founded,
-            self._story_log.start,
+            self._timeline_log.start,
         ):
             self.cluster.when_founded(notify)
         for notify in (
             self._reach_members,
             *assembly.when_changed,
             assembly.router.follow,
-            self._story_log.follow,
+            self._timeline_log.follow,
         ):
             self.cluster.when_changed(notify)
 
@@ -193,7 +193,7 @@ class Parts:
 
     async def _stop_rest(self) -> None:
         await self.peers.stop()
-        self._story_log.stop()
+        self._timeline_log.stop()
         self.events.stop()
         if self.metrics is not None:
             self.metrics.stop()

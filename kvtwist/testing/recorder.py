@@ -76,7 +76,7 @@ class Recorder:
         return page([{**first, "title": title or self._title}, *others])
 
     def note(self, text: str, why: str = "") -> None:
-        """Add a sentence to the story, and what the page answers to "Why?"."""
+        """Add a sentence to the timeline, and what the page answers to "Why?"."""
         self._feed.tell(self._network.clock.now, text, why)
 
     def _tick(self, _: Any) -> None:

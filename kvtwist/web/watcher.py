@@ -76,7 +76,7 @@ class Watcher:
             stop()
 
     def act(self, change: Callable[[], str]) -> None:
-        """Make a *change* that a person wants, and add its sentence to the story."""
+        """Make a *change* that a person wants, and add its sentence to the timeline."""
         at_seconds = self._reactor.seconds()  # the nodes can react before `change` returns
         self._feed.act(at_seconds, change())
         self._send()
@@ -139,6 +139,6 @@ class Watcher:
 
     def _everything(self) -> list[Message]:
         """What a new page has to know."""
-        facts, story = self._feed.everything(self._reactor.seconds())
+        facts, timeline = self._feed.everything(self._reactor.seconds())
         wall_seconds = self._wall_seconds() - LATE_SECONDS
-        return [{**facts, **self._facts, "wall": round(wall_seconds, 3)}, story]
+        return [{**facts, **self._facts, "wall": round(wall_seconds, 3)}, timeline]

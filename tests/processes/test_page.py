@@ -22,8 +22,8 @@ from twisted.web.resource import Resource
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.ring import hash_bytes, partition_of
-from kvtwist.core.status.view import story_message
-from kvtwist.core.story import StoryItem
+from kvtwist.core.status.view import timeline_message
+from kvtwist.core.timeline import TimelineItem
 from kvtwist.errors import Unavailable
 from kvtwist.web.page import page
 from kvtwist.web.posts import PostResource, json_answer
@@ -65,7 +65,7 @@ def cluster(nodes: int = 3, partitions: int = 16, **more: Any) -> dict[str, Any]
 
 
 def item(number: int, at: float, text: str, **more: Any) -> dict[str, Any]:
-    """An election in the story."""
+    """An election in the timeline."""
     return {"id": number, "at": at, "kind": "election", "level": "good", "text": text, **more}
 
 
@@ -257,7 +257,7 @@ class RecordingTests(PageTests):
         after_replay = "replay(timeline.story(30)[0]), timeline.summary(slowUntil, 0.8)[1]"
         self.assertEqual(await self.browser.evaluate(after_replay), lost)
 
-    async def test_story_is_not_ahead_of_the_ring(self) -> None:
+    async def test_timeline_is_not_ahead_of_the_ring(self) -> None:
         """An election is told when it is over: until then, a partition has no leader."""
         await self.show(*FAILOVER)
         for moment, number in ((20.1, 0), (20.3, 1)):
@@ -274,8 +274,9 @@ class RecordingTests(PageTests):
         )
         self.assertEqual(await self.text("#story .fold"), "Because.")
 
-    async def test_story_at_one_moment(self) -> None:
-        """Two things that a person did at the same time are both in the story, the latest first."""
+    async def test_timeline_at_one_moment(self) -> None:
+        """Two things that a person did at the same time are both in the timeline, the latest
+        first."""
         acts = [item(-number, 10.0, f"Act {number}.", kind="act", level="act") for number in (1, 2)]
         await self.show(cluster(), {"t": 11.0, "story": acts})
         await self.browser.evaluate("goTo(11, false)")
@@ -379,7 +380,7 @@ class RecordingTests(PageTests):
         """The survivor does not say that it works, but it does during an election."""
         details = {"address": "a:1", "version": "0.3.0", "uptime_minutes": 1565, "keys": 1200}
         details |= {"data_bytes": 1536, "free_bytes": 40 << 30}
-        dead = story_message(21, [StoryItem(1, 21, "dead", "info", "node-2 is dead.")])
+        dead = timeline_message(21, [TimelineItem(1, 21, "dead", "info", "node-2 is dead.")])
         second = dead | {"nodes": {"node-3": ["down"]}}
         await self.show(cluster(details={"node-1": details}), FAILOVER[1], second)
         for moment, how in ((20, "works"), (21, "has no majority for 1 partition")):
@@ -549,20 +550,20 @@ class LivePageTests(PageTests):
         await self.sees("#sentence", "Everything works.")
         async with self.hidden():
             self.assertEqual(await self.watched.get(), 0)
-            story = [item(1, 15.0, "An election that the page did not see")]
-            self.facts = [{**cluster(), "t": 20.0, "story": story}]
+            timeline = [item(1, 15.0, "An election that the page did not see")]
+            self.facts = [{**cluster(), "t": 20.0, "story": timeline}]
         self.assertEqual(await self.watched.get(), 1)
         await self.sees("#story", "did not see")
         self.assertNotIn("See it 10 times slower", await self.text("#story"))
 
-    async def test_story_outlasts_the_server(self):
+    async def test_timeline_outlasts_the_server(self):
         """The next server numbers its items anew, and knows only a part of the past."""
         self.facts = [cluster(began=1, story=[item(1, 8, "First."), item(2, 9, "Second.")])]
         await self.show()
         await self.sees("#story", "Second.")
         await self.server.stop()
-        story = [item(1, 9, "Second, from one witness."), item(2, 19, "Third.")]
-        self.facts = [cluster(t=20, began=18, story=story)]
+        timeline = [item(1, 9, "Second, from one witness."), item(2, 19, "Third.")]
+        self.facts = [cluster(t=20, began=18, story=timeline)]
         self.listen()
         await self.sees("#story", "Third.")
         texts = "[...document.querySelectorAll('#story li > p')].map(each => each.textContent)"
@@ -908,7 +909,7 @@ class LocalClusterTests(BrowserTests):
         await self.sees("#jobs", HOSTILE)
 
     async def test_all_nodes_are_down(self):
-        """A reload keeps the story, and the buttons that start the nodes."""
+        """A reload keeps the timeline, and the buttons that start the nodes."""
         for number in (1, 2, 3):
             await self.click(f"#nodes li:nth-child({number}) button")
             await self.sees(f"#nodes li:nth-child({number})", "is down")

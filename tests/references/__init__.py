@@ -232,7 +232,7 @@ def node_events():
 
 def timeline_kinds():
     kinds = {"suspect", "dead", "disk full", "disk failed"}  # made of a field of the event
-    for source in in_sources(r"(?m)^ +(?:self\.)?kind = (.*)", "kvtwist/core/story/*.py"):
+    for source in in_sources(r"(?m)^ +(?:self\.)?kind = (.*)", "kvtwist/core/timeline/*.py"):
         value = ast.parse(source, mode="eval").body
         choices = (value.body, value.orelse) if isinstance(value, ast.IfExp) else (value,)
         kinds |= {str(each.value) for each in choices if isinstance(each, ast.Constant)} - {""}

@@ -44,14 +44,14 @@ class RecorderTests(SynchronousTestCase):
         return path
 
     def test_recording(self) -> None:
-        """It has the state of every moment, votes, rates, and a story in sentences. It has no key
-        and no value."""
+        """It has the state of every moment, votes, rates, and a timeline in sentences. It has no
+        key and no value."""
         path = self.record("one.html")
         messages = messages_in(path)
         times = [message["t"] for message in messages]
         self.assertEqual(times, sorted(times))
-        story = {item["id"]: item for each in messages for item in each.get("story", ())}
-        texts = "\n".join(item["text"] for item in story.values())
+        timeline = {item["id"]: item for each in messages for item in each.get("story", ())}
+        texts = "\n".join(item["text"] for item in timeline.values())
         for sentence in (
             "The cluster was bootstrapped.",
             "node-2 is down.",

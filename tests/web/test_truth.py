@@ -43,7 +43,7 @@ class Tab:
         self.read()
         return self.facts[field]
 
-    def story(self, kind=""):
+    def timeline(self, kind=""):
         self.read()
         found = [
             each for each in self.items.values() if each["text"] and kind in ("", each["kind"])
@@ -109,7 +109,7 @@ class EachTests(SynchronousTestCase):
         _, logs = self.kill_leader()
         votes = [vote for each in self.tab.read("votes") for vote in each]
         self.assertEqual([len(voters) for *_, voters in votes], [2] * logs)
-        won = [each for each in self.tab.story("election")[-1]["more"] if "it leads" in each]
+        won = [each for each in self.tab.timeline("election")[-1]["more"] if "it leads" in each]
         self.assertEqual(len(won), logs)
         self.assertEqual(won[0].startswith("The shared log, term"), self.tab.now("shared"))
 
@@ -123,17 +123,17 @@ class EachTests(SynchronousTestCase):
             self.start(number)
         self.cluster.run(6)
         self.watch()
-        (first,) = self.tab.story("election")
+        (first,) = self.tab.timeline("election")
         self.assertEqual(first["more"][0].startswith("The shared log"), self.groups == "one")
         self.check_election()
 
     def test_a_switch(self):
         """Earlier elections keep their words."""
-        before = self.tab.story("election")
+        before = self.tab.timeline("election")
         self.result(self.client.change_map("set", "groups", self.other_groups))
         self.cluster.run(8)
         self.assertEqual(self.tab.now("shared"), self.other_groups == "one")
-        *earlier, last = self.tab.story("election")
+        *earlier, last = self.tab.timeline("election")
         self.assertEqual(earlier, before)
         self.assertEqual(last["more"][0].startswith("The shared log"), self.other_groups == "one")
         self.check_election()
@@ -157,21 +157,21 @@ class EachTests(SynchronousTestCase):
         self.kill(1, 2, seconds=3)
         self.assertIsNone(self.tab.now("eviction")["bytes"])
 
-    def test_a_reload_keeps_the_story(self):
+    def test_a_reload_keeps_the_timeline(self):
         """Also what only a killed node knew, and what happened without a page."""
         self.watcher.act(lambda: "You killed the leader.")
         name, _ = self.kill_leader()
         self.cluster.run(5)
-        before = self.tab.story()
+        before = self.tab.timeline()
         self.reload()
-        self.assertEqual(self.tab.story(), before)
+        self.assertEqual(self.tab.timeline(), before)
         self.tab.page.close()
         self.start(int(name[-1]))
         self.cluster.run(3)
         self.kill(1, 2, 3)
         self.tab = Tab(self.watcher)
-        self.assertEqual(self.tab.story()[: len(before)], before)
-        self.assertRegex(self.tab.story("back")[-1]["text"], f"{name} is back .* started again")
+        self.assertEqual(self.tab.timeline()[: len(before)], before)
+        self.assertRegex(self.tab.timeline("back")[-1]["text"], f"{name} is back .* started again")
 
     def test_all_nodes_are_down(self):
         self.kill(1, 2)
@@ -187,7 +187,9 @@ class EachTests(SynchronousTestCase):
     def test_a_silent_node_accuses_nobody(self):
         self.kill(2, seconds=3)
         self.kill(3, seconds=4)
-        self.assertEqual(self.tab.story("dead")[0]["text"], "node-2 is dead, according to node-1.")
+        self.assertEqual(
+            self.tab.timeline("dead")[0]["text"], "node-2 is dead, according to node-1."
+        )
 
     def test_effects_follow_their_acts(self):
         """Also if they come before the act returns, or soon after those of another act."""
@@ -205,7 +207,7 @@ class EachTests(SynchronousTestCase):
             act(verb, change, 2)
             act(verb, change, 3)
             self.cluster.run(5)
-        told = [each for each in self.tab.story() if each["kind"] in ("act", "silent", "back")]
+        told = [each for each in self.tab.timeline() if each["kind"] in ("act", "silent", "back")]
         self.assertEqual(
             [(each["kind"], each["text"].removeprefix("You ").count("node-3")) for each in told],
             [

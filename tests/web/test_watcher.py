@@ -121,10 +121,10 @@ class WatcherTests(SynchronousTestCase):
         self.messages(page)
         self.clock.advance(0.3)
         self.happens(elected("node-2", 2, "node-2", "node-3")._replace(at_seconds=100.1))
-        election, story = self.messages(page)
+        election, timeline = self.messages(page)
         self.assertEqual(election["votes"], [[0, 2, "node-2", ["node-2", "node-3"]]])
-        self.assertEqual((election["t"], story["t"]), (100.1, 100.15))
-        self.assertIn("node-2", story["story"][0]["text"])
+        self.assertEqual((election["t"], timeline["t"]), (100.1, 100.15))
+        self.assertIn("node-2", timeline["story"][0]["text"])
         self.happens(elected("node-3", 3, "node-2", "node-3")._replace(at_seconds=100.12))
         self.clock.advance(LOOK_SECONDS)
         times = [each["t"] for each in self.messages(page)]
@@ -166,7 +166,7 @@ class WatcherTests(SynchronousTestCase):
         self.assertEqual(self.messages(page)[-1]["nodes"], {"node-2": ["down", 0, 0]})
 
     def test_acts(self) -> None:
-        """What a person does is part of the story, and the ring shows it at once."""
+        """What a person does is part of the timeline, and the ring shows it at once."""
         page = self.open()
         self.messages(page)
         self.clock.advance(0.1)
@@ -177,12 +177,12 @@ class WatcherTests(SynchronousTestCase):
         self.assertEqual(messages[0]["story"][0]["text"], "You killed node-2.")
         self.assertEqual(messages[1]["nodes"], {"node-2": ["down", 0, 0]})
 
-    def test_long_story(self) -> None:
+    def test_long_timeline(self) -> None:
         """A page that is opened later gets the latest items only."""
         first = self.open()
         for at in range(ITEMS_MAX + 5):
             self.watcher.act(f"number {at}".strip)
-        story = self.messages(self.open())[1]["story"]
-        self.assertEqual(len(story), ITEMS_MAX)
-        self.assertEqual(story[-1]["text"], f"number {ITEMS_MAX + 4}")
+        timeline = self.messages(self.open())[1]["story"]
+        self.assertEqual(len(timeline), ITEMS_MAX)
+        self.assertEqual(timeline[-1]["text"], f"number {ITEMS_MAX + 4}")
         first.close()

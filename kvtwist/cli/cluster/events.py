@@ -18,7 +18,7 @@ from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target
-from kvtwist.core.story import StoryItem, StoryLines
+from kvtwist.core.timeline import TimelineItem, TimelineLines
 from kvtwist.wire.event_reader import EventReader
 
 LOOK_SECONDS: Final = 0.25
@@ -39,8 +39,8 @@ async def events(
     if survey.partition_map is None:
         raise no_cluster(survey)
     partition_map = survey.partition_map
-    story = StoryLines((member.name for member in partition_map.members), with_keys=True)
-    reader = EventReader(reactor, partial(probe, client), story.add)
+    timeline = TimelineLines((member.name for member in partition_map.members), with_keys=True)
+    reader = EventReader(reactor, partial(probe, client), timeline.add)
     try:
         await reader.start(partition_map.members)
         _report_missing(printer, partition_map, reader.troubles)
@@ -48,7 +48,7 @@ async def events(
         while True:
             now_seconds = reactor.seconds()
             offset_seconds = wall_seconds() - now_seconds
-            _print(printer, story.take(now_seconds, is_end), offset_seconds, with_details)
+            _print(printer, timeline.take(now_seconds, is_end), offset_seconds, with_details)
             if not follow:
                 return EXIT_OK
             is_end = False
@@ -66,7 +66,7 @@ def _report_missing(
 
 
 def _print(
-    printer: Printer, items: Iterable[StoryItem], offset_seconds: float, with_details: bool
+    printer: Printer, items: Iterable[TimelineItem], offset_seconds: float, with_details: bool
 ) -> None:
     for item in items:
         when = datetime.fromtimestamp(item.at_seconds + offset_seconds).astimezone()
@@ -80,7 +80,7 @@ def _print(
     printer.flush()
 
 
-def _fields(item: StoryItem) -> dict[str, Any]:
+def _fields(item: TimelineItem) -> dict[str, Any]:
     fields = item._asdict()
     del fields["at_seconds"], fields["why"]  # only what a person does has a reason
     facts = fields.pop("facts")

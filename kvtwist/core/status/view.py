@@ -24,7 +24,7 @@ from kvtwist.core.status.links import broken_links, unconnected
 from kvtwist.core.status.rates import Rates
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.core.status.summary import UP, election, not_founded
-from kvtwist.core.story import StoryItem
+from kvtwist.core.timeline import TimelineItem
 
 Message: TypeAlias = dict[str, Any]
 """A JSON object. ``t`` is its time in seconds."""
@@ -392,8 +392,8 @@ class Changes:
         return changed
 
 
-def story_message(at_seconds: float, items: Iterable[StoryItem]) -> Message:
-    """New or changed items of the story. An item without text is removed."""
+def timeline_message(at_seconds: float, items: Iterable[TimelineItem]) -> Message:
+    """New or changed items of the timeline. An item without text is removed."""
     rows = []
     for item in items:
         row: Message = {"id": item.id, "at": _rounded(item.at_seconds), "kind": item.kind}

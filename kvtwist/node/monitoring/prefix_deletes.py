@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
-from kvtwist.core.story.callers import prefix_delete_text
+from kvtwist.core.timeline.callers import prefix_delete_text
 from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
 from kvtwist.wire.connection.connection import Arguments, Connection
 

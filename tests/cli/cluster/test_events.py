@@ -37,7 +37,7 @@ class EventsTests(CommandTestCase):
         ]
 
     def test_a_lost_node(self) -> None:
-        """The story of all nodes, with the times of the wall clock."""
+        """The timeline of all nodes, with the times of the wall clock."""
         self.cluster.run(6.0)
         self.cluster.crash(3)
         self.cluster.run(5.0)

@@ -15,7 +15,7 @@ from kvtwist.storage.layout import RECORD
 from tests.durable import DurableCluster, salvaged_values
 from tests.inside import partitions_of
 from tests.node.controller.test_layouts import KEYS, PARTITIONS, A, B, LayoutCase
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 
 MIB = 1 << 20
 VALUE = bytes(MIB // 4)

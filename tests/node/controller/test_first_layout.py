@@ -9,7 +9,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.replication.driving.replica import Replica
 from tests.durable import DurableCluster
 from tests.node.controller.test_layouts import PARTITIONS, A, LayoutCase
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 
 
 class FirstLayoutTests(LayoutCase):

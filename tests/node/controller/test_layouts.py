@@ -59,7 +59,7 @@ from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, salvaged_values, shorten_logs
 from tests.inside import controller_of, partitions_of
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 from tests.simulation.transactions.backups import _Silent
 
 PARTITIONS = 4

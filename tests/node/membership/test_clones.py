@@ -19,7 +19,7 @@ from kvtwist.storage.offline.check import check_view
 from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, DurableCluster, SteadyDisk
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 from tests.web.test_node import HTTP_PORT, get
 
 ALL = (1, 2, 3)

@@ -11,7 +11,7 @@ from kvtwist.cli.cluster.events import events
 from kvtwist.cli.data.many_keys import delete_all
 from kvtwist.cli.show import Printer
 from kvtwist.core.rights import Kind, Principal
-from kvtwist.core.story import Story
+from kvtwist.core.timeline import EventTimeline
 from kvtwist.errors import Forbidden, Unavailable
 from kvtwist.node.events import EVENTS_MAX, NodeEvents
 from kvtwist.node.monitoring.prefix_deletes import DELETES_MAX, WINDOW_SECONDS
@@ -93,16 +93,16 @@ class RecordTests(SynchronousTestCase):
         self.assertEqual(prefixes[DELETES_MAX:], [f"app:{DELETES_MAX}", "other", "app:later"])
 
 
-class StoryTests(SynchronousTestCase):
+class TimelineTests(SynchronousTestCase):
     def kinds(self, count, **options):
-        clock, story = Clock(), Story(**options)
+        clock, timeline = Clock(), EventTimeline(**options)
         kept = NodeEvents(clock, "node-1", clock.seconds)
         kept.add("backup", keys=1)
         for number in range(count):
             kept.add("prefix_delete", who="", address="", prefix=f"{number}", stage="began", keys=0)
         for event in kept.after(0):
-            story.add(event)
-        return {each.kind for each in story.take(100.0)}
+            timeline.add(event)
+        return {each.kind for each in timeline.take(100.0)}
 
     def test_other_events_stay(self):
         self.assertEqual(self.kinds(EVENTS_MAX, with_keys=True), {"backup", "prefix delete"})

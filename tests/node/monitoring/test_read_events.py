@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.events import Event
-from kvtwist.core.story import Story
+from kvtwist.core.timeline import EventTimeline
 from kvtwist.wire.codecs.event_codec import EVENTS_BYTES_MAX, read_events, write_events
 from kvtwist.wire.commands import ReadEvents
 from kvtwist.wire.event_reader import HOLD_SECONDS, EventReader
@@ -58,7 +58,7 @@ class CodecTests(SynchronousTestCase):
             data = write_events([Event(1, 0.0, "node-1", kind, fields)], 0.0)
             (event,) = read_events(data, "node-1", 0.0)
             self.assertEqual(event.kind, "")
-            Story().add(event)
+            EventTimeline().add(event)
 
 
 class ReadEventsTests(SynchronousTestCase):

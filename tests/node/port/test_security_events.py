@@ -13,7 +13,7 @@ from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer
 from kvtwist.core.address import Address
 from kvtwist.core.rights import Kind, Principal
-from kvtwist.core.story import Story
+from kvtwist.core.timeline import EventTimeline
 from kvtwist.errors import Forbidden, ManyFailed
 from kvtwist.node.events import NodeEvents
 from kvtwist.wire import commands
@@ -44,10 +44,10 @@ class SecurityEventTests(SynchronousTestCase):
     def timeline(self, client):
         self.cluster.run(1.5)
         asking = client.ask(self.cluster.addresses[0], commands.ReadEvents, {"after": 0})
-        story = Story()
+        timeline = EventTimeline()
         for event in read_events(self.result(asking)["events"], "node-1", 100.0):
-            story.add(event)
-        return [each.text for each in story.take(200.0) if each.kind in ("security", "backup")]
+            timeline.add(event)
+        return [each.text for each in timeline.take(200.0) if each.kind in ("security", "backup")]
 
     def metric(self, name):
         return float(re.search(rf"(?m)^{name} (.*)", get(self.cluster, 1, "/metrics")[1])[1])

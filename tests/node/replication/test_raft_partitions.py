@@ -36,7 +36,7 @@ from kvtwist.storage.layout import (
 from kvtwist.storage.states import load_header
 from tests.durable import PARTITIONS, DurableCase, DurableCluster, SteadyDisk
 from tests.inside import partitions_of
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 
 
 class OperationTests(DurableCase):

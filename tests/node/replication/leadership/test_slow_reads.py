@@ -15,7 +15,7 @@ from kvtwist.wire import commands
 from kvtwist.wire.survey import Survey
 from tests.durable import DurableCase
 from tests.inside import partitions_of
-from tests.node.monitoring.test_story_log import logged
+from tests.node.monitoring.test_timeline_log import logged
 
 KEYS = [b"key-%04d" % number for number in range(2000)]
 RATE = 300

@@ -1,4 +1,5 @@
-"""The story of events that simulated clusters have made. `tests.core.story.record` records them."""
+"""The timeline of events that simulated clusters have made. `tests.core.timeline.record` records
+them."""
 
 from __future__ import annotations
 
@@ -6,17 +7,17 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.story.record import FOLDER, SCENES, items, read, told
+from tests.core.timeline.record import FOLDER, SCENES, items, read, told
 
 
 class RecordedTests(SynchronousTestCase):
     def test_sentences(self) -> None:
-        """Each recording makes the story beside it."""
+        """Each recording makes the timeline beside it."""
         for name in SCENES:
             self.assertEqual(told(read(name)), (FOLDER / f"{name}.txt").read_text(), name)
 
     def test_each_silent_node_returns(self) -> None:
-        """In the end, the story says of each lost node that it is back."""
+        """In the end, the timeline says of each lost node that it is back."""
         for name in SCENES:
             away: set[str] = set()
             for item in items(read(name)):

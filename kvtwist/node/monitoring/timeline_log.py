@@ -1,4 +1,4 @@
-"""Logs what happens in the cluster, as this node sees it: `kvtwist.core.story`.
+"""Logs what happens in the cluster, as this node sees it: `kvtwist.core.timeline`.
 
 A lost member is one line, and so is its return. The line says what follows for the data. All
 elections of a moment are one line, too, when they are over.
@@ -14,7 +14,7 @@ from twisted.logger import Logger, LogLevel
 
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft_terms import majority
-from kvtwist.core.story import StoryItem, StoryLines
+from kvtwist.core.timeline import TimelineItem, TimelineLines
 from kvtwist.core.words import names
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.peers import Peers
@@ -45,8 +45,8 @@ LEVELS: Final = {"warn": LogLevel.warn, "bad": LogLevel.error}
 _log = Logger(namespace="kvtwist.node")
 
 
-class StoryLog:
-    """The story of this node, in its log.
+class TimelineLog:
+    """The timeline of this node, in its log.
 
     :param seconds: the clock of the events.
     :param copying: returns the members that lack a snapshot, by group.
@@ -65,13 +65,13 @@ class StoryLog:
         self._seconds = seconds
         self._copying = copying
         self._topology: Topology | None = None
-        self._lines = StoryLines()
+        self._lines = TimelineLines()
         self._checking = LoopingCall(self._check)
         self._checking.clock = reactor
 
     def start(self, topology: Topology) -> None:
         self._topology = topology
-        self._lines = StoryLines(member.name for member in topology.members)
+        self._lines = TimelineLines(member.name for member in topology.members)
         for event in self._events.after(0):
             self._lines.add(event)
         self._events.listen(self._lines.add)
@@ -95,7 +95,7 @@ class StoryLog:
             if item.kind in KINDS:
                 self._write(item)
 
-    def _write(self, item: StoryItem) -> None:
+    def _write(self, item: TimelineItem) -> None:
         text = item.text
         if item.kind in ("silent", "cut", "back") and self._topology is not None:
             lost = self._events.silent_members

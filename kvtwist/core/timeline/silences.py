@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kvtwist.core.events import Event
-from kvtwist.core.story.episodes import PAUSE_SECONDS, Episode, Episodes
+from kvtwist.core.timeline.episodes import PAUSE_SECONDS, Episode, Episodes
 from kvtwist.core.words import duration, joined, names, partitions
 
 SHORT_SECONDS: Final = 0.5
@@ -256,7 +256,7 @@ class Return(Episode):
 
 
 class Silences:
-    """Which nodes do not hear each other, and what the story says about it.
+    """Which nodes do not hear each other, and what the timeline says about it.
 
     :param led_by: the partitions that a node leads, or has led until a moment before.
     :param nodes: the nodes that are known from the beginning.
@@ -350,7 +350,7 @@ class Silences:
         if self._waiting.pop(statement, None) is not None:
             return
         found = self._open.pop(statement, None)
-        if found is None:  # the story has not seen its beginning
+        if found is None:  # the timeline has not seen its beginning
             self._returns(statement.member, at_seconds, away_seconds)
             return
         back = found.away & {*statement}

@@ -6,7 +6,7 @@ import math
 from typing import Final
 
 from kvtwist.core.events import CPU, DISK, OVERLOAD_REASONS
-from kvtwist.core.story.episodes import Episode
+from kvtwist.core.timeline.episodes import Episode
 from kvtwist.core.words import duration, names, partitions, read_rate, size
 
 REASON_CHARACTERS_MAX: Final = 300

@@ -1,4 +1,4 @@
-"""Takes events, and gives the items of the story."""
+"""Takes events, and gives the items of the timeline."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Final
 
 from kvtwist.core.cluster.groups import ONE
 from kvtwist.core.events import Event
-from kvtwist.core.story.accusations import Accusations
-from kvtwist.core.story.callers import BackupEpisode, PrefixDeleteEpisode, SecurityEpisode
-from kvtwist.core.story.episodes import Episodes, StoryItem
-from kvtwist.core.story.layouts import Layouts
-from kvtwist.core.story.leaders import Leaders
-from kvtwist.core.story.moves import Memberships
-from kvtwist.core.story.silences import Silences
-from kvtwist.core.story.troubles import (
+from kvtwist.core.timeline.accusations import Accusations
+from kvtwist.core.timeline.callers import BackupEpisode, PrefixDeleteEpisode, SecurityEpisode
+from kvtwist.core.timeline.episodes import Episodes, TimelineItem
+from kvtwist.core.timeline.layouts import Layouts
+from kvtwist.core.timeline.leaders import Leaders
+from kvtwist.core.timeline.moves import Memberships
+from kvtwist.core.timeline.silences import Silences
+from kvtwist.core.timeline.troubles import (
     Bootstrap,
     Copies,
     CpuShareChange,
@@ -33,8 +33,8 @@ from kvtwist.core.story.troubles import (
 )
 
 
-class Story:
-    """The story of one node, or of all nodes of a cluster.
+class EventTimeline:
+    """The timeline of one node, or of all nodes of a cluster.
 
     Add the events in the order of their times. Events of a node that was cut off can come later:
     they change the items of that time.
@@ -79,7 +79,7 @@ class Story:
             **({"prefix_delete": self._prefix_delete} if with_keys else {}),
         }
 
-    def take(self, now_seconds: float) -> list[StoryItem]:
+    def take(self, now_seconds: float) -> list[TimelineItem]:
         """The items that are new or have changed since the last call, by their times."""
         self._silences.advance(now_seconds)
         return self._episodes.take(now_seconds)
@@ -109,8 +109,8 @@ class Story:
         self._leaders.alive(event.fields["member"])
 
     def _accused(self, event: Event) -> None:
-        """If the member was asked to stop, the story has said so. A node still lists the accusers
-        that have fallen silent since."""
+        """If the member was asked to stop, the timeline has said so. A node still lists the
+        accusers that have fallen silent since."""
         member, misses = event.fields["member"], self._silences.misses
         if self._silences.knows(member) and not self._silences.is_stopping(member):
             accusers = [each for each in event.fields["accusers"] if not misses(event.node, each)]

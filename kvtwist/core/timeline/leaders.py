@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from kvtwist.core.cluster.topology import PARTITIONS_MAX
 from kvtwist.core.events import Event
 from kvtwist.core.raft import Cause
-from kvtwist.core.story.episodes import PAUSE_SECONDS, Episode, Episodes
-from kvtwist.core.story.layouts import Layouts
+from kvtwist.core.timeline.episodes import PAUSE_SECONDS, Episode, Episodes
+from kvtwist.core.timeline.layouts import Layouts
 from kvtwist.core.words import joined, names, numbers_only, partitions
 
 DETAILS_MAX: Final = 100
@@ -191,7 +191,7 @@ class StepDown(Episode):
 
 
 class Leaders:
-    """Who leads each partition, and what the story says about it."""
+    """Who leads each partition, and what the timeline says about it."""
 
     def __init__(self, episodes: Episodes, layouts: Layouts) -> None:
         self._episodes = episodes
@@ -321,7 +321,7 @@ class Leaders:
     def _follows(self, event: Event, partition: int, cause: str) -> None:
         hand_over = self._hand_overs.get(partition)
         if cause == Cause.HAND_OVER.value and hand_over and hand_over.node == event.node:
-            # The story of one node has no event of the new leader.
+            # The timeline of one node has no event of the new leader.
             del self._hand_overs[partition]
             self._moves(partition, event.fields["term"], hand_over, event.at_seconds)
         now = self._leaderships.get(partition)

@@ -1,10 +1,10 @@
-"""Records events of simulated clusters, and the story that they make.
+"""Records events of simulated clusters, and the timeline that they make.
 
-    python -m tests.core.story.record [NAME...]
+    python -m tests.core.timeline.record [NAME...]
 
-It writes ``recorded/NAME.jsonl`` with the events, and ``recorded/NAME.txt`` with the story of all
-nodes and that of node-1 alone. Read each changed sentence with the eyes of somebody who has never
-heard of Raft.
+It writes ``recorded/NAME.jsonl`` with the events, and ``recorded/NAME.txt`` with the timeline of
+all nodes and that of node-1 alone. Read each changed sentence with the eyes of somebody who has
+never heard of Raft.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.events import Event
-from kvtwist.core.story import Story, StoryItem
+from kvtwist.core.timeline import EventTimeline, TimelineItem
 from kvtwist.errors import DiskFull
 from kvtwist.service import Node
 from kvtwist.wire.commands import ChangeMap
@@ -196,16 +196,16 @@ def read(name: str) -> list[Event]:
     return [Event(*json.loads(line)) for line in lines]
 
 
-def items(events: Iterable[Event], members: Iterable[str] = ()) -> list[StoryItem]:
-    """The story as a viewer sees it in the end, who looked at it all the time."""
-    story, found = Story(members), {}
+def items(events: Iterable[Event], members: Iterable[str] = ()) -> list[TimelineItem]:
+    """The timeline as a viewer sees it in the end, who looked at it all the time."""
+    timeline, found = EventTimeline(members), {}
     end_seconds = 0.0
     for event in events:
-        for item in story.take(event.at_seconds):
+        for item in timeline.take(event.at_seconds):
             found[item.id] = item
-        story.add(event)
+        timeline.add(event)
         end_seconds = event.at_seconds
-    for item in story.take(end_seconds + 60):
+    for item in timeline.take(end_seconds + 60):
         found[item.id] = item
     return sorted(
         (item for item in found.values() if item.text), key=lambda item: (item.at_seconds, item.id)
@@ -213,7 +213,7 @@ def items(events: Iterable[Event], members: Iterable[str] = ()) -> list[StoryIte
 
 
 def told(events: Iterable[Event]) -> str:
-    """The story of all nodes with its details, then that of node-1 alone."""
+    """The timeline of all nodes with its details, then that of node-1 alone."""
     events = list(events)
     members = {event.node for event in events}
     alone = items((event for event in events if event.node == "node-1"), members)
@@ -221,8 +221,8 @@ def told(events: Iterable[Event]) -> str:
     return "\n".join([*lines, ""])
 
 
-def _lines(story: Iterable[StoryItem], with_details: bool) -> Iterator[str]:
-    for item in story:
+def _lines(timeline: Iterable[TimelineItem], with_details: bool) -> Iterator[str]:
+    for item in timeline:
         took = f" ({item.took_seconds:.2f} s)" if item.took_seconds else ""
         yield f"{item.at_seconds:05.2f} {item.level:4} {item.text}{took}"
         if with_details and item.at_seconds > 1:  # the bootstrap is the same in all recordings

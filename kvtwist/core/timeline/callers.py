@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from kvtwist.core.story.episodes import Episode
-from kvtwist.core.story.troubles import REASON_CHARACTERS_MAX
 from kvtwist.core.text import quoted
+from kvtwist.core.timeline.episodes import Episode
+from kvtwist.core.timeline.troubles import REASON_CHARACTERS_MAX
 
 
 class SecurityEpisode(Episode):

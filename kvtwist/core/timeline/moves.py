@@ -13,7 +13,7 @@ from typing import Final
 
 from kvtwist.core.cluster.topology import PARTITIONS_MAX
 from kvtwist.core.events import Event
-from kvtwist.core.story.episodes import Episode, Episodes
+from kvtwist.core.timeline.episodes import Episode, Episodes
 from kvtwist.core.words import duration, partitions, size
 
 MOVES_PAUSE_SECONDS: Final = 5.0
@@ -131,7 +131,7 @@ def _steps(to: str, copy: NewCopy) -> str:
 
 
 class Removals(Episode):
-    """A node has no copy of some partitions any more. The story does not know of a new one: one
+    """A node has no copy of some partitions any more. The timeline does not know of a new one: one
     node alone does not see all steps.
 
     :param subject: the node.
@@ -149,7 +149,7 @@ class Removals(Episode):
 
 
 class Memberships:
-    """Which partitions get other copies, and what the story says about it."""
+    """Which partitions get other copies, and what the timeline says about it."""
 
     def __init__(self, episodes: Episodes) -> None:
         self._episodes = episodes

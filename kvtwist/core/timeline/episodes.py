@@ -1,4 +1,4 @@
-"""The items of the story, and how they grow."""
+"""The items of the timeline, and how they grow."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EPISODE_SECONDS: Final = 10.0
 """After so long it is a new episode anyway, for example if a node crashes again and again."""
 
 
-class StoryItem(NamedTuple):
+class TimelineItem(NamedTuple):
     """One thing that happened, in words.
 
     :ivar at_seconds: when it began, on the clock of the events.
@@ -95,7 +95,7 @@ class Episodes:
         self._episodes: dict[int, Episode] = {}
         self._latest: dict[tuple[type[Episode], tuple[str, ...]], Episode] = {}
         self._changed: set[int] = set()
-        self._told: dict[int, StoryItem] = {}
+        self._told: dict[int, TimelineItem] = {}
         self._told_seconds: dict[int, float] = {}
         self._last_id = 0
         self._acts_seconds: deque[float] = deque(maxlen=EPISODES_MAX)
@@ -150,7 +150,7 @@ class Episodes:
         if self._latest.get(key) is episode:
             del self._latest[key]
 
-    def take(self, now_seconds: float) -> list[StoryItem]:
+    def take(self, now_seconds: float) -> list[TimelineItem]:
         """The items that are new or have changed since the last call, by their times."""
         items = []
         for id in sorted(self._changed):
@@ -161,7 +161,7 @@ class Episodes:
             if now_seconds < due_seconds:
                 continue
             self._changed.discard(id)
-            item = StoryItem(
+            item = TimelineItem(
                 id,
                 episode.at_seconds,
                 episode.kind,

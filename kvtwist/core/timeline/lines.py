@@ -1,4 +1,4 @@
-"""The story for a log or a terminal, where a printed line cannot change."""
+"""The timeline for a log or a terminal, where a printed line cannot change."""
 
 from __future__ import annotations
 
@@ -6,35 +6,35 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvtwist.core.events import Event
-from kvtwist.core.story.episodes import EPISODES_MAX, PAUSE_SECONDS, StoryItem
-from kvtwist.core.story.story import Story
+from kvtwist.core.timeline.episodes import EPISODES_MAX, PAUSE_SECONDS, TimelineItem
+from kvtwist.core.timeline.timeline import EventTimeline
 
 URGENT_SECONDS: Final = 0.5
 """A warning is given after so long, even if it can still change."""
 
 
-class StoryLines:
+class TimelineLines:
     """Gives each item once it no longer changes. A warning does not wait for that: it comes after a
     moment, and again if it has changed.
 
-    :param members, with_keys: see `Story`.
+    :param members, with_keys: see `EventTimeline`.
     """
 
     def __init__(self, members: Iterable[str] = (), with_keys: bool = False) -> None:
-        self._story = Story(members, with_keys)
-        self._waiting: dict[int, tuple[float, StoryItem]] = {}
+        self._timeline = EventTimeline(members, with_keys)
+        self._waiting: dict[int, tuple[float, TimelineItem]] = {}
         self._given: dict[int, str] = {}
 
     def add(self, event: Event) -> None:
         """Add an event, in the order of their times."""
-        self._story.add(event)
+        self._timeline.add(event)
 
-    def take(self, now_seconds: float, is_end: bool = False) -> list[StoryItem]:
+    def take(self, now_seconds: float, is_end: bool = False) -> list[TimelineItem]:
         """The items to print now, by their times.
 
         :param is_end: do not wait for changes.
         """
-        for item in self._story.take(now_seconds):
+        for item in self._timeline.take(now_seconds):
             due_seconds = now_seconds + PAUSE_SECONDS
             if item.level in ("warn", "bad") and item.id not in self._given:
                 earlier_due, _ = self._waiting.get(item.id, (due_seconds, item))

@@ -1,4 +1,4 @@
-"""What the story says about events. These events are written by hand."""
+"""What the timeline says about events. These events are written by hand."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.events import Event
-from kvtwist.core.story import Story, StoryItem, StoryLines
+from kvtwist.core.timeline import EventTimeline, TimelineItem, TimelineLines
 
 
 class Events:
-    """Adds events to a story, and keeps its items."""
+    """Adds events to a timeline, and keeps its items."""
 
-    def __init__(self, story: Story | StoryLines | None = None) -> None:
-        self.story = Story() if story is None else story
-        self.items: dict[int, StoryItem] = {}
+    def __init__(self, timeline: EventTimeline | TimelineLines | None = None) -> None:
+        self.timeline = EventTimeline() if timeline is None else timeline
+        self.items: dict[int, TimelineItem] = {}
         self._number = 0
 
     def add(self, at_seconds: float, node: str, kind: str, **fields: Any) -> None:
         self._number += 1
-        self.story.add(Event(self._number, at_seconds, f"node-{node}", kind, fields))
+        self.timeline.add(Event(self._number, at_seconds, f"node-{node}", kind, fields))
 
     def silent(self, at_seconds: float, *pairs: str) -> None:
         """For example ``12``: node-1 does not hear node-2 any more."""
@@ -87,14 +87,14 @@ class Events:
             fields = {"partition": partition, "change": change, "member": f"node-{member}"}
             self.add(at_seconds, node, "membership", **fields)
 
-    def take(self, now_seconds: float) -> list[StoryItem]:
-        taken = self.story.take(now_seconds)
+    def take(self, now_seconds: float) -> list[TimelineItem]:
+        taken = self.timeline.take(now_seconds)
         for item in taken:
             self.items[item.id] = item
         return taken
 
     def texts(self, now_seconds: float) -> list[str]:
-        """All sentences of the story until now, by their times."""
+        """All sentences of the timeline until now, by their times."""
         self.take(now_seconds)
         items = sorted(self.items.values(), key=lambda item: (item.at_seconds, item.id))
         return [item.text for item in items if item.text]
@@ -113,7 +113,7 @@ def founded() -> Events:
     return events
 
 
-class StoryTests(SynchronousTestCase):
+class TimelineTests(SynchronousTestCase):
     def test_a_bootstrap(self) -> None:
         """The first leaders of all partitions are one sentence."""
         events = Events()
@@ -408,7 +408,7 @@ class StoryTests(SynchronousTestCase):
         self.assertIn("node-2 is cut off:", events.texts(60.0)[1])
 
     def test_one_node_alone(self) -> None:
-        """The story of one node says what that node knows."""
+        """The timeline of one node says what that node knows."""
         events = Events()
         events.add(0.0, "1", "started", how="founded", version="0.1.0")
         events.leads(1.0, "1", 1, 3, 4)
@@ -574,10 +574,10 @@ class MoveTests(SynchronousTestCase):
         self.assertEqual(events.texts(30.0), [text])
 
 
-class StoryLinesTests(SynchronousTestCase):
+class TimelineLinesTests(SynchronousTestCase):
     def test_a_line_is_written_when_it_is_complete(self) -> None:
         """A warning is written after a moment, and elections when they are over."""
-        events = Events(StoryLines())
+        events = Events(TimelineLines())
         events.silent(20.0, "12")
         events.leads(20.4, "1", 2, 1)
         said = []

@@ -1,6 +1,6 @@
 """Members that are suspect or dead, as the members say together.
 
-Each node reports what it has heard by gossip, some of them late. The story says each thing once.
+Each node reports what it has heard by gossip, some of them late. The timeline says each thing once.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvtwist.core.events import Event
-from kvtwist.core.story.episodes import Episode, Episodes
+from kvtwist.core.timeline.episodes import Episode, Episodes
 from kvtwist.core.words import names
 
 LATE_SECONDS: Final = 1.0
@@ -93,7 +93,7 @@ class Accusations:
             self._refutations[member].members.add(member)
 
     def started(self, member: str, at_seconds: float) -> None:
-        """A member was started again. The story says so, and that is enough."""
+        """A member was started again. The timeline says so, and that is enough."""
         was_accused = self._accused.pop(member, None) is not None
         self._trusted_until[member] = at_seconds + (
             RESTART_SECONDS if was_accused else LATE_SECONDS

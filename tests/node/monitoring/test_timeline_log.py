@@ -26,7 +26,7 @@ def logged(*levels: LogLevel) -> Iterator[list[str]]:
     lines += [formatEvent(event) for event in events if event["log_level"] in levels]
 
 
-class StoryLogTests(SynchronousTestCase):
+class TimelineLogTests(SynchronousTestCase):
     def cluster(self, size: int = 3, partitions: int = 4) -> DurableCluster:
         return DurableCluster(size, partitions)
 

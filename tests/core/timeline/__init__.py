@@ -1,0 +1,1 @@
+"""Tests of the timeline: `kvtwist.core.timeline`."""
