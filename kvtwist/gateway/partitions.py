@@ -31,7 +31,7 @@ from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, Wr
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE, PageReceiver
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
-from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.partitions.status import NodeStatus, PartitionStats, StatusPage
 from kvtwist.runtime.semaphore import Semaphore
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
 
@@ -210,6 +210,6 @@ class ExternalPartitions:
         )
         return StatusPage([replica] if first <= group and count else [], 0)
 
-    def figures(self) -> PartitionFigures:
+    def stats(self) -> PartitionStats:
         works, is_failing = not self._upkeep.trouble, bool(self._upkeep.sweep_trouble)
-        return PartitionFigures(int(works), 0, self.key_count, is_sweep_failing=is_failing)
+        return PartitionStats(int(works), 0, self.key_count, is_sweep_failing=is_failing)

@@ -180,7 +180,7 @@ def assemble(
         },
         reports=Reports(
             lambda: reports.status() | controller.status(),
-            host.figures,
+            host.stats,
             host.describe,
             host.trouble,
             liveness.suspects,
@@ -189,7 +189,7 @@ def assemble(
             host.is_switch_stuck,
             readiness.why_behind,
             host.copying,
-            evictor.figures,
+            evictor.stats,
         ),
         when_founded=(
             shared.arrival.warn_of_options,

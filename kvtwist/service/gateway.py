@@ -59,7 +59,7 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
         },
         reports=Reports(
             lambda: {"key_count": partitions.key_count, **partitions.node_status()._asdict()},
-            partitions.figures,
+            partitions.stats,
             partitions.describe,
             partitions.trouble,
         ),

@@ -85,8 +85,8 @@ def assemble(environment: Environment) -> Assembly:
         },
         reports=Reports(
             lambda: {"key_count": partitions.key_count},
-            partitions.figures,
-            eviction=evictor.figures,
+            partitions.stats,
+            eviction=evictor.stats,
         ),
         when_founded=(shared.arrival.warn_of_options, partitions.start, reachability.start),
         before_stop=reachability.stop,

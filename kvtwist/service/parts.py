@@ -130,7 +130,7 @@ class Parts:
                 tallies=tallies,
                 server=self.server,
                 events=self.events,
-                figures=assembly.reports.figures,
+                stats=assembly.reports.stats,
                 eviction=assembly.reports.eviction,
                 trouble=trouble,
                 started_ms=shared.handshakes.started_ms,

@@ -166,7 +166,7 @@ class StatusTests(SynchronousTestCase):
             return False
 
         def metric():
-            return partitions_of(node).figures().is_sweep_failing
+            return partitions_of(node).stats().is_sweep_failing
 
         network, node, is_failing = self.gateways.network, self.gateways.nodes[1], True
         self.patch(partitions_of(node)._engine, "sweep", sweep)

@@ -126,7 +126,7 @@ async def ring_after(
     changes, sizes, rows = remaining(after), survey.sizes(), goal(after)
     copies = Counter(name for each in changes for name in each.gets)
     copied_bytes, seconds = _bytes_to_copy(changes, sizes), seconds_left(after, changes, sizes)
-    figures = {
+    stats = {
         "owns": Counter(before.row_of(number).owner for number in range(len(rows))),
         "will_own": Counter(row[0] for row in rows),
         "holds": replicas_held(before),
@@ -140,14 +140,14 @@ async def ring_after(
                 "bytes": copied_bytes,
                 "seconds": round(seconds),
                 "members": [
-                    {"name": each.name, **{what: of[each.name] for what, of in figures.items()}}
+                    {"name": each.name, **{what: of[each.name] for what, of in stats.items()}}
                     for each in after.members
                 ],
                 "changes": [_as_object(each) for each in changes],
             }
         )
         return EXIT_OK
-    all_copies = figures["will_hold"].total()
+    all_copies = stats["will_hold"].total()
     printer.line(
         f"{copies.total():,} of {counted(all_copies, 'replica')} would be copied, with "
         f"{size(copied_bytes)}: some {duration(seconds)}."
@@ -155,10 +155,8 @@ async def ring_after(
         else "No replica would be copied."
     )
     printer.line()
-    head = ("MEMBER", *(what.upper().replace("_", " ") for what in figures))
-    lines = [
-        (each.name, *(f"{of[each.name]}" for of in figures.values())) for each in after.members
-    ]
+    head = ("MEMBER", *(what.upper().replace("_", " ") for what in stats))
+    lines = [(each.name, *(f"{of[each.name]}" for of in stats.values())) for each in after.members]
     for line in table(head, lines, printer.columns_max):
         printer.line(line)
     return EXIT_OK

@@ -1,4 +1,4 @@
-"""Serves the figures of ``kvcli queue list`` to Prometheus. No node does: names are keys."""
+"""Serves the stats of ``kvcli queue list`` to Prometheus. No node does: names are keys."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply
 
 WAIT_SECONDS: Final = 5.0
-"""How long a scrape waits for new figures: half of Prometheus' default timeout."""
+"""How long a scrape waits for new stats: half of Prometheus' default timeout."""
 
 _WORKER_METRICS: Final = (
     ("slots", "slots", "How many jobs of the queue the worker can run at once."),
@@ -178,7 +178,7 @@ def _labels(queue: Layout, *more: str) -> Labels:
 
 class Exporter:
     """Scrapes that overlap share one collection, which goes on if they give up. While it is slow,
-    they get the figures of the previous one, unless that has failed.
+    they get the stats of the previous one, unless that has failed.
 
     :ivar ended: fails when the cluster is gone for good, as after a restore.
     """

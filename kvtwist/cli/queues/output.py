@@ -32,8 +32,8 @@ def queue_fields(name: bytes, prefix: bytes) -> dict[str, str]:
 def print_queues(printer: Printer, queues: Sequence[QueueStats]) -> None:
     if printer.as_json:
         for each in queues:
-            figures = each._asdict()
-            printer.object({**queue_fields(figures.pop("name"), figures.pop("prefix")), **figures})
+            stats = each._asdict()
+            printer.object({**queue_fields(stats.pop("name"), stats.pop("prefix")), **stats})
         return
     head = ("QUEUE", "WAITING", "DELAYED", "RUNNING", "DEAD", "OLDEST", "PREFIX")
     rows = [

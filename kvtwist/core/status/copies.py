@@ -33,13 +33,13 @@ def copies(verdicts: Iterable[Verdict]) -> list[Copy]:
             if known is None or each.absent or verdict.partition is None:
                 continue
             if known.is_snapshot_failing:
-                figures: tuple[int, int, str | None] = 0, 0, known.snapshot_error
+                stats: tuple[int, int, str | None] = 0, 0, known.snapshot_error
             elif known.needs_snapshot and known.sent_bytes:
-                figures = known.sent_bytes, max(known.sent_bytes, known.snapshot_bytes), None
+                stats = known.sent_bytes, max(known.sent_bytes, known.snapshot_bytes), None
             else:
                 continue
-            copy = Copy(each.member, verdict.leader, [], *figures)
-            copy = found.setdefault((each.member, verdict.leader, figures), copy)
+            copy = Copy(each.member, verdict.leader, [], *stats)
+            copy = found.setdefault((each.member, verdict.leader, stats), copy)
             copy.partitions.append(verdict.partition)
     return [*found.values()]
 

@@ -632,7 +632,7 @@ def _match(seen: ReplicaHealth) -> int | None:
     return known.match if known is not None and known.has_reported else None
 
 
-# -- figures ------------------------------------------------------------------------------------
+# -- stats ------------------------------------------------------------------------------------
 
 
 def _complete_count(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> int:

@@ -19,5 +19,5 @@ class Unbounded:
     def stop(self) -> None:
         """Nothing runs."""
 
-    def figures(self) -> NoBound:
+    def stats(self) -> NoBound:
         return NoBound(self._has_seen_keys)

@@ -16,7 +16,7 @@ from twisted.internet.task import LoopingCall
 from kvtwist import __version__, is_compiled
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.events import Event
-from kvtwist.core.eviction import EvictionFigures, NoBound
+from kvtwist.core.eviction import EvictionStats, NoBound
 from kvtwist.core.raft import Cause
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.core.status.metrics import COUNTER, GAUGE, HISTOGRAM, Labels, Metric, counter, gauge
@@ -26,7 +26,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.tallies import Tallies
-from kvtwist.node.partitions.status import PartitionFigures
+from kvtwist.node.partitions.status import PartitionStats
 from kvtwist.node.port.expiring_certificates import ExpiringCertificates
 from kvtwist.node.port.server import Server
 from kvtwist.node.requests.router import Router
@@ -72,8 +72,8 @@ class NodeMetrics:
         tallies: Tallies,
         server: Server,
         events: NodeEvents,
-        figures: Callable[[], PartitionFigures],
-        eviction: Callable[[], EvictionFigures | NoBound | None],
+        stats: Callable[[], PartitionStats],
+        eviction: Callable[[], EvictionStats | NoBound | None],
         trouble: Callable[[], str],
         started_ms: int,
         wall_seconds: Callable[[], float],
@@ -86,7 +86,7 @@ class NodeMetrics:
         self._router = router
         self._tallies = tallies
         self._server = server
-        self._figures = figures
+        self._stats = stats
         self._eviction = eviction
         self._trouble = trouble
         self._started_ms = started_ms
@@ -154,7 +154,7 @@ class NodeMetrics:
     def _partition_metrics(self) -> Iterator[Metric]:
         topology = self._cluster.topology
         total = topology.settings.partitions if topology is not None else 0
-        now = self._figures()
+        now = self._stats()
         complete, missing = now.complete, now.missing
         if topology is not None and topology.is_too_small:
             complete, missing = 0, complete + missing
@@ -188,7 +188,7 @@ class NodeMetrics:
         yield counter("kvtwist_synced_entries_total", meaning, self._synced)
 
     def _eviction_metrics(self) -> Iterator[Metric]:
-        if not isinstance(now := self._eviction(), EvictionFigures):
+        if not isinstance(now := self._eviction(), EvictionStats):
             return
         meaning = "The bound for the evictable keys of the whole cluster, as this node applies it."
         yield gauge("kvtwist_evictable_max_bytes", meaning, now.bytes_max)

@@ -9,14 +9,14 @@ from twisted.protocols import amp
 
 from kvtwist import __version__
 from kvtwist.core.events import FOR_ADMINS
-from kvtwist.core.eviction import EvictionFigures, NoBound
+from kvtwist.core.eviction import EvictionStats, NoBound
 from kvtwist.core.rights import Kind
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.monitoring.tallies import Tallies
-from kvtwist.node.partitions.status import PartitionFigures, StatusPage
+from kvtwist.node.partitions.status import PartitionStats, StatusPage
 from kvtwist.node.port.expiring_certificates import ExpiringCertificates
 from kvtwist.node.requests.router import Router
 from kvtwist.wire import commands
@@ -30,7 +30,7 @@ class Reports(NamedTuple):
     """What depends on the kind of the node. The defaults are those of a node without replicas.
 
     :ivar status: more fields of `Status`, with ``key_count``.
-    :ivar figures: for the metrics.
+    :ivar stats: for the metrics.
     :ivar describe: the status of at most so many replicas, from a group on.
     :ivar trouble: why the node should get no requests, although the cluster is founded; or empty.
     :ivar suspects: the members that clients should ask last.
@@ -43,7 +43,7 @@ class Reports(NamedTuple):
     """
 
     status: Callable[[], Arguments]
-    figures: Callable[[], PartitionFigures]
+    stats: Callable[[], PartitionStats]
     describe: Callable[[int, int], StatusPage] = lambda first, count: StatusPage([], 0)
     trouble: Callable[[], str] = lambda: ""
     suspects: Callable[[], list[str]] = list
@@ -52,7 +52,7 @@ class Reports(NamedTuple):
     is_switch_stuck: Callable[[], bool] = bool
     why_behind: Callable[[], str] = str
     copying: Callable[[], dict[int, set[str]]] = dict
-    eviction: Callable[[], EvictionFigures | NoBound | None] = lambda: None
+    eviction: Callable[[], EvictionStats | NoBound | None] = lambda: None
 
 
 class StatusResponders:
@@ -151,15 +151,15 @@ class StatusResponders:
         }
 
     def _eviction_fields(self) -> Arguments:
-        if (figures := self._reports.eviction()) is None:
+        if (stats := self._reports.eviction()) is None:
             return {}
-        if isinstance(figures, NoBound):
-            return {"has_seen_evictable_keys": figures.has_seen_keys}
+        if isinstance(stats, NoBound):
+            return {"has_seen_evictable_keys": stats.has_seen_keys}
         return {
-            "evictable_bytes_max": figures.bytes_max,
-            "evictable_bytes": figures.size_bytes,
-            "evicted_keys": figures.evicted_keys,
-            "evicted_oversized_keys": figures.oversized_keys,
+            "evictable_bytes_max": stats.bytes_max,
+            "evictable_bytes": stats.size_bytes,
+            "evicted_keys": stats.evicted_keys,
+            "evicted_oversized_keys": stats.oversized_keys,
         }
 
     def _describe(self, _: Connection, arguments: Arguments) -> Arguments:

@@ -33,7 +33,7 @@ class NodeStatus(NamedTuple):
     trouble: str
 
 
-class PartitionFigures(NamedTuple):
+class PartitionStats(NamedTuple):
     """Numbers for the metrics of a node. "Led" means: led by this node, and able to commit.
 
     :ivar complete: the number of led partitions with all their replicas.

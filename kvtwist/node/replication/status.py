@@ -17,7 +17,7 @@ from kvtwist.core.status.replica_status import (
     OtherReplica,
     ReplicaStatus,
 )
-from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.partitions.status import NodeStatus, PartitionStats, StatusPage
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.replication.stalls import COMMIT, Stalls
@@ -61,17 +61,17 @@ def node_status(partitions: Collection[Partition], store: Store) -> NodeStatus:
     return NodeStatus(leads, len(partitions), store.condition.value, trouble)
 
 
-def partition_figures(
+def partition_stats(
     replicas: Mapping[int, Replica],
     groups: Mapping[int, Group],
     is_alive: IsAlive,
     can_write: bool,
     stalls: Stalls,
     first_index: int,
-) -> PartitionFigures:
+) -> PartitionStats:
     """Compute the partition metrics of the node that holds *replicas*.
 
-    The meta group is left out. Each other replica adds to the figures as far as it qualifies:
+    The meta group is left out. Each other replica adds to the stats as far as it qualifies:
 
     1. Any replica counts its applied and synced entries.
     2. A leader that can write, and has committed in its term, counts waiting entries and lags.
@@ -112,7 +112,7 @@ def partition_figures(
         is_complete = current == voters >= len(group.voters)
         complete += is_complete * len(replica.partitions)
         missing += (not is_complete) * len(replica.partitions)
-    return PartitionFigures(complete, missing, key_count, waiting, applied, synced, lags)
+    return PartitionStats(complete, missing, key_count, waiting, applied, synced, lags)
 
 
 def describe(

@@ -14,7 +14,7 @@ REDIS_VERSION: Final = "7.0.15"
 """The release whose replies the proxy gives. Libraries choose their commands by it."""
 _PATTERNS_MAX: Final = 100
 
-Figures: TypeAlias = Mapping[str, Mapping[str, object]]
+Stats: TypeAlias = Mapping[str, Mapping[str, object]]
 """By section."""
 
 
@@ -24,10 +24,10 @@ def is_wanted(title: str, wanted: tuple[bytes, ...]) -> bool:
     return not wanted or any(each.lower() in names for each in wanted)
 
 
-def info(figures: Figures, *wanted: bytes) -> Reply:
+def info(stats: Stats, *wanted: bytes) -> Reply:
     sections = [
         "".join([f"# {title}\r\n", *(f"{name}:{value}\r\n" for name, value in lines.items())])
-        for title, lines in figures.items()
+        for title, lines in stats.items()
         if is_wanted(title, wanted)
     ]
     return "\r\n".join(sections).encode()

@@ -18,7 +18,7 @@ from kvtwist.core.status.metrics import Metric, counter
 from kvtwist.proxies.common.connections import Connections
 from kvtwist.proxies.common.security import ServerTls
 from kvtwist.proxies.common.service import ProxyService
-from kvtwist.proxies.redis.about import REDIS_VERSION, Figures
+from kvtwist.proxies.redis.about import REDIS_VERSION, Stats
 from kvtwist.proxies.redis.census import Census
 from kvtwist.proxies.redis.config import ProxyConfig
 from kvtwist.proxies.redis.connection import Connection
@@ -67,7 +67,7 @@ class Proxy(ProxyService):
             Keyspace(reactor, client, timeout_seconds, random),
             Scripts(self._lua.ask, self.warn, self._log_unsupported),
             Census(reactor, client, config.databases),
-            self._figures,
+            self._stats,
             self._log_unsupported,
         )
         self._unsupported: set[str] = set()
@@ -120,7 +120,7 @@ class Proxy(ProxyService):
         yield counter("kvtwist_redis_failed_commands_total", meaning, self.failed_commands)
         yield from super().metrics()
 
-    def _figures(self) -> Figures:
+    def _stats(self) -> Stats:
         return {
             "Server": {
                 "redis_version": REDIS_VERSION,

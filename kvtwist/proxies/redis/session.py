@@ -47,7 +47,7 @@ _DELETES: Final = (b"del", b"unlink")
 class Shared(NamedTuple):
     """What all sessions of a proxy use.
 
-    :ivar figures: for ``INFO``, by section.
+    :ivar stats: for ``INFO``, by section.
     :ivar unsupported: is told the name of each command that the proxy lacks.
     """
 
@@ -56,7 +56,7 @@ class Shared(NamedTuple):
     keyspace: Keyspace
     scripts: Scripts
     census: Census
-    figures: Callable[[], about.Figures]
+    stats: Callable[[], about.Stats]
     unsupported: Callable[[str], None]
 
 
@@ -257,7 +257,7 @@ class Session:
     async def info(self, *words: bytes) -> Reply:
         if about.is_wanted("Keyspace", words):
             await self.shared.census.refresh()
-        return about.info(self.shared.figures(), *words)
+        return about.info(self.shared.stats(), *words)
 
     async def script(self, action: bytes, *words: bytes) -> Reply:
         scripts = self.shared.scripts

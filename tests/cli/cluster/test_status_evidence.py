@@ -17,10 +17,10 @@ USABLE = "Everything can be read and written, but"
 
 
 class EvidenceCase(ReplicatedTestCase):
-    def figures(self):
+    def stats(self):
         """The sums of the metric of led partitions: complete, and missing a replica."""
-        figures = [partitions_of(node)._host.figures() for node in self.cluster.nodes.values()]
-        return sum(each.complete for each in figures), sum(each.missing for each in figures)
+        stats = [partitions_of(node)._host.stats() for node in self.cluster.nodes.values()]
+        return sum(each.complete for each in stats), sum(each.missing for each in stats)
 
     def wall(self, caller, to):
         """A firewall drops the connections that one node opens to another."""
@@ -126,7 +126,7 @@ class StuckTests(EvidenceCase):
         self.assertIn("its commit index is stuck: node-2 and node-3 store no", unavailable["why"])
         self.assertIn("1 of 8 partitions cannot be written", said["summary"]["text"])
         self.assertIn("older release", said["summary"]["more"])
-        self.assertEqual(self.figures(), (PARTITIONS - 1, 0))
+        self.assertEqual(self.stats(), (PARTITIONS - 1, 0))
 
     def test_full_followers(self):
         """A leader with room cannot commit alone."""
@@ -151,4 +151,4 @@ class StuckTests(EvidenceCase):
         for _ in range(20):
             self.cluster.run(0.23)
             self.assertEqual(self.said(status, PEERS, False)["summary"]["level"], "good")
-            self.assertEqual(self.figures(), (PARTITIONS, 0))
+            self.assertEqual(self.stats(), (PARTITIONS, 0))

@@ -313,7 +313,7 @@ class EndedReplicaTests(MoveCase):
         self.assert_settled()
 
 
-class FiguresTests(MoveCase):
+class StatsTests(MoveCase):
     partitions = 1
 
     def test_a_move_that_waits(self) -> None:
@@ -323,8 +323,8 @@ class FiguresTests(MoveCase):
         self.move(self.row().members[1], free)
         self.cluster.run(3.0)
         self.assertEqual(len(self.replica(leader).raft.configuration.learners), 1)
-        figures = partitions_of(self.cluster.nodes[int(leader[-1])])._host.figures()
-        self.assertEqual((figures.complete, figures.missing), (1, 0))
+        stats = partitions_of(self.cluster.nodes[int(leader[-1])])._host.stats()
+        self.assertEqual((stats.complete, stats.missing), (1, 0))
 
 
 class NewReplicaTests(MoveCase):

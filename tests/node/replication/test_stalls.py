@@ -18,18 +18,18 @@ class LeaderTests(EvidenceCase):
         self.cluster.run(4.0)
         text = self.said(status, PEERS, False)["summary"]["text"]
         self.assertIn(f"{USABLE} node-3 answers, but stores no new entries", text)
-        self.assertEqual(self.figures(), (PARTITIONS - 1, 1))
+        self.assertEqual(self.stats(), (PARTITIONS - 1, 1))
 
     def test_wrong_advertise(self):
         """The metrics count no follower that is heard but cannot be reached."""
         self.misadvertise(3)
         for _ in range(20):
             self.cluster.run(0.37)
-            self.assertEqual(self.figures(), (0, PARTITIONS))
+            self.assertEqual(self.stats(), (0, PARTITIONS))
 
     def test_full_follower(self):
         """Nor do they count one with a full disk, even in idle partitions."""
         self.cluster.disks[3].trouble = DiskFull("the disk is full")
         self.put("a")
         self.cluster.run(5.0)
-        self.assertEqual(self.figures(), (0, PARTITIONS))
+        self.assertEqual(self.stats(), (0, PARTITIONS))

@@ -34,12 +34,12 @@ def parse_queue_address(address: str) -> tuple[bytes, bytes]:
     return name, prefix
 
 
-def counts_row(figures: CappedStats) -> Row:
-    queue = figures.stats
+def counts_row(counts: CappedStats) -> Row:
+    queue = counts.stats
     return queue._asdict() | {
-        "retrying": figures.retrying,
-        "failures_max": figures.failures_max,
-        "capped": sorted(figures.capped),
+        "retrying": counts.retrying,
+        "failures_max": counts.failures_max,
+        "capped": sorted(counts.capped),
         "address": address_of(queue.name, queue.prefix),
         "name": shown(queue.name),
         "prefix": shown(queue.prefix),
@@ -47,28 +47,28 @@ def counts_row(figures: CappedStats) -> Row:
 
 
 def queue_row(
-    figures: CappedStats,
+    counts: CappedStats,
     workers: Sequence[WorkerInfo],
     schedules: Sequence[ScheduleInfo],
     now: float,
 ) -> Row:
     """:param now: the cluster's Unix time. The browser's clock may be wrong."""
-    queue = figures.stats
-    workers = _with_true_slots(workers, figures, now)
+    queue = counts.stats
+    workers = _with_true_slots(workers, counts, now)
     starts = [each.oldest_started_at for each in workers if each.oldest_started_at]
     longest_seconds = now - min(starts) if starts and queue.running else 0.0
     has_workers = queue.running > 0 or not all(_is_overdue(each, now) for each in workers)
     is_behind = has_workers and queue.oldest_seconds >= WAITING_SECONDS
     # Retries go to the end of the queue, which a capped count does not reach.
-    mostly_fails = figures.capped and sum(each.failed - each.finished for each in workers) > 0
+    mostly_fails = counts.capped and sum(each.failed - each.finished for each in workers) > 0
     schedule_rows = [_schedule_row(each, now) for each in schedules]
     warnings = {
         "unserved": not has_workers and queue.oldest_seconds >= UNCLAIMED_SECONDS,
-        "failing": queue.dead or figures.retrying or mostly_fails,
+        "failing": queue.dead or counts.retrying or mostly_fails,
         "slow": is_behind or longest_seconds >= RUNNING_SECONDS,
         "overdue": any(each["is_overdue"] for each in schedule_rows),
     }
-    return counts_row(figures) | {
+    return counts_row(counts) | {
         "now": now,
         "longest_seconds": longest_seconds,
         "warnings": [name for name, applies in warnings.items() if applies],
@@ -82,12 +82,12 @@ def _is_overdue(worker: WorkerInfo, now: float) -> bool:
 
 
 def _with_true_slots(
-    workers: Sequence[WorkerInfo], figures: CappedStats, now: float
+    workers: Sequence[WorkerInfo], counts: CappedStats, now: float
 ) -> list[WorkerInfo]:
     """A killed worker's report outlasts its leases. So no more slots count as busy than jobs are
     running, and the latest reports count first."""
     left = (
-        sum(each.busy for each in workers) if "running" in figures.capped else figures.stats.running
+        sum(each.busy for each in workers) if "running" in counts.capped else counts.stats.running
     )
     found = [*workers]
     for at, worker in sorted(enumerate(workers), key=lambda each: -each[1].reported_at):

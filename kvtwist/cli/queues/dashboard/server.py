@@ -109,9 +109,9 @@ class QueueDashboard:
 
     async def _read_queue(self, layout: Layout) -> Row:
         source = source_of(self._kv, layout.name, layout, Policy())
-        figures = await capped_stats(source, self._count_max)
+        counts = await capped_stats(source, self._count_max)
         workers = await list_workers(self._kv, layout)
-        return queue_row(figures, workers, await list_schedules(self._kv, layout), source.seconds())
+        return queue_row(counts, workers, await list_schedules(self._kv, layout), source.seconds())
 
     async def listing(self, address: str, state: str, job_id: str) -> Row:
         """Return the job with *job_id*, or else the first jobs in *state*, or else in any state."""

@@ -15,7 +15,7 @@ from kvtwist.client.queues.source import Source, source_of
 
 
 class CappedStats(NamedTuple):
-    """The figures of a queue, of which the counts of the states in *capped* are lower bounds.
+    """The stats of a queue, of which the counts of the states in *capped* are lower bounds.
 
     :ivar retrying: the jobs with a failed attempt that are not dead letters.
     :ivar failures_max: the most failed attempts of any of those.
@@ -65,6 +65,6 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
                 if state != "dead" and entry.attempts > entry.is_claimed:
                     failures[entry.attempts - entry.is_claimed] += 1
     waiting, delayed, running, dead = (counts[each] for each in STATES)
-    figures = waiting, delayed, running, dead, round(oldest_seconds, 3)
-    whole = QueueStats(layout.name, *figures, layout.client_prefix)
+    numbers = waiting, delayed, running, dead, round(oldest_seconds, 3)
+    whole = QueueStats(layout.name, *numbers, layout.client_prefix)
     return CappedStats(whole, frozenset(capped), failures.total(), max(failures, default=0), due_at)

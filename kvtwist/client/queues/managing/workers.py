@@ -17,7 +17,7 @@ _NAME_ENCODING: Final = "utf-8", "surrogateescape"
 
 @pickled_in("kvtwist.client")
 class WorkerInfo(NamedTuple):
-    """The last report of a worker process. Its figures count only the queue that was asked.
+    """The last report of a worker process. Its stats count only the queue that was asked.
 
     Times are in Unix seconds.
 
