@@ -74,7 +74,7 @@ class Cluster:
         self._addresses = [parse_address(address) for address in peers.split(",")]
         self.partitions = 0
         self.leaders: list[int] = []
-        self._trouble = ""
+        self._problem = ""
 
     async def settled(self) -> bool:
         """Wait until every partition is led by its owner, and all followers have caught up.
@@ -98,7 +98,7 @@ class Cluster:
                     self.partitions, self.leaders = len(leaders), leaders
                     return is_balanced
             if waited_seconds > SETTLED_SECONDS_MAX:
-                raise Failed(f"not in order after {waited_seconds:.0f} s: {self._trouble}")
+                raise Failed(f"not in order after {waited_seconds:.0f} s: {self._problem}")
             await deferLater(self._reactor, LOOK_SECONDS, lambda: None)
 
     async def _look(self) -> tuple[list[int], list[int] | None]:
@@ -110,7 +110,7 @@ class Cluster:
             try:
                 answer = await self._client.ask(address, commands.DescribeTopology, {})
             except KvtwistError as error:
-                self._trouble = str(error)
+                self._problem = str(error)
                 return [], None
             places = [self._place(member["address"]) for member in answer["members"]]
             rows = [[places[one] for one in row] for row in answer["placement"]]
@@ -123,7 +123,7 @@ class Cluster:
             unled = sum(one is None for one in held.values())
             disputed = sum(found.get(at, one) != one for at, one in held.items())
             if unled or disputed:
-                self._trouble = (
+                self._problem = (
                     f"{address} knows no leader of {unled} partitions, "
                     f"and another one than others of {disputed}"
                 )

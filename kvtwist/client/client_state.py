@@ -65,7 +65,7 @@ class ClientState:
         refusing = [each for each in links if each.refusal_reason]
         if 2 * len(refusing) <= len(links) or self._kv.links.reaches_a_member:
             return {}
-        return {each.refusal_reason: f"{each.address}: {each.trouble}" for each in refusing}
+        return {each.refusal_reason: f"{each.address}: {each.problem}" for each in refusing}
 
     def mark(self, error: KvtwistError) -> KvtwistError:
         """Note in *error* which cluster it comes from, as the client does in its own errors."""

@@ -194,13 +194,13 @@ class ExternalPartitions:
     def key_count(self) -> int:
         return self._upkeep.key_count
 
-    def trouble(self) -> str:
-        return self._upkeep.trouble
+    def problem(self) -> str:
+        return self._upkeep.problem
 
     def node_status(self) -> NodeStatus:
-        trouble = self._upkeep.trouble
-        condition = "the engine does not work" if trouble else "open"
-        return NodeStatus(1, 1, condition, trouble or self._upkeep.sweep_trouble)
+        problem = self._upkeep.problem
+        condition = "the engine does not work" if problem else "open"
+        return NodeStatus(1, 1, condition, problem or self._upkeep.sweep_problem)
 
     def describe(self, first: int, count: int) -> StatusPage:
         """The partition looks like a replica without followers."""
@@ -211,5 +211,5 @@ class ExternalPartitions:
         return StatusPage([replica] if first <= group and count else [], 0)
 
     def stats(self) -> PartitionStats:
-        works, is_failing = not self._upkeep.trouble, bool(self._upkeep.sweep_trouble)
+        works, is_failing = not self._upkeep.problem, bool(self._upkeep.sweep_problem)
         return PartitionStats(int(works), 0, self.key_count, is_sweep_failing=is_failing)

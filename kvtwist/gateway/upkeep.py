@@ -27,8 +27,8 @@ _log = Logger(namespace="kvtwist.node")
 class Upkeep:
     """:param name: of this node.
 
-    :ivar trouble: why the engine takes no writes; empty if it does.
-    :ivar sweep_trouble: why expired keys stay, although it does; or empty.
+    :ivar problem: why the engine takes no writes; empty if it does.
+    :ivar sweep_problem: why expired keys stay, although it does; or empty.
     :ivar key_count: the number of keys when they were counted last.
     """
 
@@ -42,8 +42,8 @@ class Upkeep:
         self._is_running = self._has_logged_bug = self._is_count_stale = False
         self._next_count_seconds = 0.0
         self._sweep_failures = 0
-        self.trouble = self._untried = f"{name} has not written to {engine.name} yet"
-        self.sweep_trouble = ""
+        self.problem = self._untried = f"{name} has not written to {engine.name} yet"
+        self.sweep_problem = ""
         self.key_count = 0
 
     def start(self) -> None:
@@ -62,39 +62,39 @@ class Upkeep:
         writing = Deferred.fromCoroutine(self._engine.heartbeat())
         try:
             await writing.addTimeout(SILENT_SECONDS, self._reactor)
-            trouble = ""
+            problem = ""
         except TimeoutError:
-            trouble = f"{self._engine.name} confirms no write"
+            problem = f"{self._engine.name} confirms no write"
         except KvtwistError as error:
-            trouble = str(error)
-        had_trouble = self.trouble not in ("", self._untried)
-        if trouble and not had_trouble and self._is_running:
-            _log.warn("{trouble}", trouble=trouble)
-        elif had_trouble and not trouble:
+            problem = str(error)
+        had_problem = self.problem not in ("", self._untried)
+        if problem and not had_problem and self._is_running:
+            _log.warn("{trouble}", trouble=problem)
+        elif had_problem and not problem:
             _log.info("{engine} works again", engine=self._engine.name)
-        self.trouble = trouble
-        self._records.expired.takes_writes = not trouble
+        self.problem = problem
+        self._records.expired.takes_writes = not problem
 
     async def _sweep(self) -> None:
         try:
             has_more = True
             while self._is_running and has_more:
                 has_more = await self._engine.sweep()
-                if self.sweep_trouble:
+                if self.sweep_problem:
                     _log.info("expired keys are deleted again")
-                self._sweep_failures, self.sweep_trouble = 0, ""
+                self._sweep_failures, self.sweep_problem = 0, ""
         except Exception as error:  # a bug must not end the sweeps, or go unnoticed
             if not isinstance(error, KvtwistError) and not self._has_logged_bug:
                 self._has_logged_bug = True
                 _log.failure("a bug: a sweep has failed")
-            self._sweep_failures += not self.trouble
+            self._sweep_failures += not self.problem
             if self._sweep_failures >= SWEEP_FAILURES_MIN and self._is_running:
-                trouble = (
+                problem = (
                     f"expired keys are not deleted, so watchers wait for their expiry: {error}"
                 )
-                if not self.sweep_trouble:
-                    _log.warn("{trouble}", trouble=trouble)
-                self.sweep_trouble = trouble
+                if not self.sweep_problem:
+                    _log.warn("{trouble}", trouble=problem)
+                self.sweep_problem = problem
 
     async def _count(self) -> None:
         began = self._reactor.seconds()
@@ -102,7 +102,7 @@ class Upkeep:
             try:
                 self.key_count = await self._records.count()
             except KvtwistError as error:
-                if self._is_running and not (self.trouble or self._is_count_stale):
+                if self._is_running and not (self.problem or self._is_count_stale):
                     self._is_count_stale = True
                     _log.warn(
                         "the number of keys is unknown, and status shows the last count: {error}",

@@ -182,7 +182,7 @@ def assemble(
             lambda: reports.status() | controller.status(),
             host.stats,
             host.describe,
-            host.trouble,
+            host.problem,
             liveness.suspects,
             lambda: host.disk_speeds.fixed_sync_ms,
             reports.syncs,

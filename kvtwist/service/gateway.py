@@ -61,7 +61,7 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
             lambda: {"key_count": partitions.key_count, **partitions.node_status()._asdict()},
             partitions.stats,
             partitions.describe,
-            partitions.trouble,
+            partitions.problem,
         ),
         is_engine_full=partitions.in_flight.is_full,
         when_founded=(partitions.start,),

@@ -82,8 +82,8 @@ class Assembly:
 class Parts:
     """All objects of one run of a node."""
 
-    def __init__(self, assembly: Assembly, trouble: Callable[[], str]) -> None:
-        """:param trouble: says why the node is not ready."""
+    def __init__(self, assembly: Assembly, problem: Callable[[], str]) -> None:
+        """:param problem: says why the node is not ready."""
         shared, raft = assembly.shared, assembly.raft
         environment, reactor = shared.environment, shared.environment.reactor
         self.assembly = assembly
@@ -94,7 +94,7 @@ class Parts:
             assembly.admission.addresses, environment.tls, environment.wall_seconds
         )
         responders = responders_by_kind(
-            _responders(assembly, tallies, sampler, expiring, trouble),
+            _responders(assembly, tallies, sampler, expiring, problem),
             self.events,
             tallies.by_command,
         )
@@ -132,7 +132,7 @@ class Parts:
                 events=self.events,
                 stats=assembly.reports.stats,
                 eviction=assembly.reports.eviction,
-                trouble=trouble,
+                problem=problem,
                 started_ms=shared.handshakes.started_ms,
                 wall_seconds=environment.wall_seconds,
                 tls=environment.tls,
@@ -222,7 +222,7 @@ def _responders(
     tallies: Tallies,
     sampler: Sampler,
     expiring: ExpiringCertificates,
-    trouble: Callable[[], str],
+    problem: Callable[[], str],
 ) -> dict[type[amp.Command], Responder]:
     shared, router = assembly.shared, assembly.router
     greeter = Greeter(
@@ -243,7 +243,7 @@ def _responders(
         tallies=tallies,
         events=shared.events,
         reports=assembly.reports,
-        trouble=trouble,
+        problem=problem,
         uptime_ms=shared.uptime_ms,
         wall_seconds=shared.environment.wall_seconds,
         security_notice=shared.environment.security_notice,

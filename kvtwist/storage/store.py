@@ -85,7 +85,7 @@ class Store:
     :param watermarks: raised after commits that ask for it. `None` in stores without a disk.
     :param compactor: gives the space of deleted data back. `None` in stores without a disk.
 
-    :ivar trouble: why the store is not open, as text for people.
+    :ivar problem: why the store is not open, as text for people.
     :ivar commits: the number of commits since the start.
     :ivar space: of the disk; unknown before `keep_reserve`.
     :ivar read_load: of `read_records`.
@@ -130,7 +130,7 @@ class Store:
         self._when_full: list[Callable[[], None]] = []
         self._when_reopened: list[Callable[[], None]] = []
         self.condition = StoreCondition.OPEN
-        self.trouble = ""
+        self.problem = ""
         self.commits = 0
         self.read_load = ReadLoad(lambda: reactor.seconds())
         self.syncs = Histogram()
@@ -198,8 +198,8 @@ class Store:
 
     def _refusal(self) -> StorageError:
         if self.condition is StoreCondition.FULL:
-            return DiskFull(f"the node cannot write: {self.trouble}")
-        return StoreFailed(f"the node cannot write: {self.trouble or 'the store is closed'}")
+            return DiskFull(f"the node cannot write: {self.problem}")
+        return StoreFailed(f"the node cannot write: {self.problem or 'the store is closed'}")
 
     def _flush(self) -> None:
         self._flush_is_scheduled = False
@@ -278,15 +278,15 @@ class Store:
     def _broken(self, failure: Failure, unknown: list[Deferred[None]]) -> None:
         """A commit has failed. Its batch may or may not be on the disk (S1, S2)."""
         error = failure.value
-        trouble = error if isinstance(error, StorageError) else StoreFailed(repr(error))
-        self.trouble = str(trouble)
-        if isinstance(trouble, DiskFull):
+        problem = error if isinstance(error, StorageError) else StoreFailed(repr(error))
+        self.problem = str(problem)
+        if isinstance(problem, DiskFull):
             self.condition = StoreCondition.FULL
             self._retry = self._reactor.callLater(REOPEN_SECONDS, self._reopen)
             for notify in self._when_full:
                 notify()
         else:
-            self._fail(trouble)
+            self._fail(problem)
         self._end_writes(unknown)
 
     def _end_writes(self, unknown: list[Deferred[None]]) -> None:
@@ -294,18 +294,18 @@ class Store:
         refused, self._pending = self._pending, []
         self._pending_batch, self._sync, self._pending_watermarks = Batch(), False, {}
         for done in unknown:
-            done.errback(OutcomeUnknown(f"the write may or may not be on the disk: {self.trouble}"))
+            done.errback(OutcomeUnknown(f"the write may or may not be on the disk: {self.problem}"))
         for done in refused:
             done.errback(self._refusal())
 
-    def _fail(self, trouble: StorageError) -> None:
+    def _fail(self, problem: StorageError) -> None:
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
         self.condition = StoreCondition.FAILED
-        self.trouble = str(trouble)
+        self.problem = str(problem)
         for notify in self._when_failed:
-            notify(trouble)
+            notify(problem)
 
     # -- after a full disk --------------------------------------------------------------------
 
@@ -326,11 +326,11 @@ class Store:
         if self.condition is StoreCondition.FAILED:
             pass  # a probe has found lost files meanwhile
         elif not isinstance(result, Failure):
-            self.condition, self.trouble = StoreCondition.OPEN, ""
+            self.condition, self.problem = StoreCondition.OPEN, ""
             for notify in self._when_reopened:
                 notify()
         elif isinstance(result.value, DiskFull) and self._closing is None:
-            self.trouble = str(result.value)  # it may say how much space is needed
+            self.problem = str(result.value)  # it may say how much space is needed
             self._retry = self._reactor.callLater(REOPEN_SECONDS, self._reopen)
         else:
             self._fail(StoreFailed(f"the database cannot be reopened: {result.getErrorMessage()}"))
@@ -497,7 +497,7 @@ class Store:
             self._reclaimer.compacted_everything(size_bytes, began, self._reactor.seconds())
 
     def _reclaimed(self, result: Failure | None) -> Failure | None:
-        """Trouble with the disk is for the commits, reads and probes to report."""
+        """A problem with the disk is for the commits, reads and probes to report."""
         if self.condition is not StoreCondition.FAILED:
             self._measure_later()
         return None if result is None or isinstance(result.value, StorageError) else result

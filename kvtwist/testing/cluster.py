@@ -263,7 +263,7 @@ class SimulatedCluster:
     def _is_ready(self) -> bool:
         nodes = [machine.node for machine in self._machines.values()]
         return all(
-            each.cluster.topology and each._parts.assembly.reports.trouble() != AWAITS_LAYOUT
+            each.cluster.topology and each._parts.assembly.reports.problem() != AWAITS_LAYOUT
             for each in nodes
         ) and all(self._leader(partition) for partition in range(PARTITIONS_DEFAULT))
 

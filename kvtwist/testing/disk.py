@@ -64,7 +64,7 @@ class Disk:
     :ivar unsynced: writes that may survive, in their order.
     :ivar marks: the file of watermarks, which is always synced.
     :ivar revoked: the file of revocations, likewise. It needs no space.
-    :ivar trouble: while it is set, each commit raises it.
+    :ivar problem: while it is set, each commit raises it.
     :ivar cold: the share of lookups that need the disk.
     :ivar record_seconds: as in `DiskQuality`.
     :ivar records_read: how many the node has looked up or scanned outside its caches.
@@ -79,7 +79,7 @@ class Disk:
         self.unsynced: list[Batch] = []
         self.marks: dict[int, Watermark] = {}
         self.revoked: frozenset[str] = frozenset()
-        self.trouble: StorageError | None = None
+        self.problem: StorageError | None = None
         self.cold = quality.cold
         self.record_seconds = quality.record_seconds
         self.records_read = self._records_charged = 0
@@ -96,7 +96,7 @@ class Disk:
 
     def write(self, batch: Batch) -> bool:
         """Write *batch*. It can be read at once, even if its sync fails."""
-        if self.trouble is None:
+        if self.problem is None:
             self.unsynced.append(batch)
         elif self._random.random() < 0.5:
             self._limbo.append(batch)
@@ -109,8 +109,8 @@ class Disk:
 
         :raises StorageError: when it fails. Then it is unknown whether the last write is on disk.
         """
-        if self.trouble is not None:
-            raise self.trouble
+        if self.problem is not None:
+            raise self.problem
         self.counts["commits"] += 1
         if sync:
             self.counts["syncs"] += 1
@@ -120,8 +120,8 @@ class Disk:
         """Write watermarks, synced."""
         if self._is_losing_power:
             raise PowerLost
-        if self.trouble is not None:
-            raise self.trouble
+        if self.problem is not None:
+            raise self.problem
         self.marks.update(marks)
 
     def reopen(self) -> None:
@@ -129,8 +129,8 @@ class Disk:
 
         :raises StorageError: while the disk has an error.
         """
-        if self.trouble is not None:
-            raise self.trouble
+        if self.problem is not None:
+            raise self.problem
         self.unsynced += self._limbo
         self._limbo = []
 
@@ -323,9 +323,9 @@ class SimulatedRevocations(RevocationFile):
         return ""
 
     def add(self, serials: Collection[str]) -> None:
-        trouble = self._disk.trouble
-        if trouble is not None and not isinstance(trouble, DiskFull):
-            raise trouble
+        problem = self._disk.problem
+        if problem is not None and not isinstance(problem, DiskFull):
+            raise problem
         self._disk.revoked = self._disk.revoked.union(serials)
 
 

@@ -46,8 +46,8 @@ class SimulatedNode:
         machine = self._machine
         if machine.is_frozen:
             raise RuntimeError(f"{self.name} is frozen, and not stopped: use wake()")
-        if isinstance(machine.disk.trouble, StoreFailed):
-            machine.disk.trouble = None
+        if isinstance(machine.disk.problem, StoreFailed):
+            machine.disk.problem = None
         machine.start()
         if machine.error is not None:
             raise machine.error
@@ -81,16 +81,16 @@ class SimulatedNode:
 
     def fill_disk(self) -> None:
         """Fill the disk until `free_disk_space`. The node refuses writes, and others take over."""
-        self._machine.disk.trouble = full()
+        self._machine.disk.problem = full()
 
     def free_disk_space(self) -> None:
         """Make room on the disk again. The node soon continues by itself."""
-        self._machine.disk.trouble = None
+        self._machine.disk.problem = None
 
     def break_disk(self) -> None:
         """Make the next disk write fail, which stops the node. `start` gives it a working disk."""
         self._check_up("break the disk of")
-        self._machine.disk.trouble = failed()
+        self._machine.disk.problem = failed()
 
     def _check_up(self, what: str) -> None:
         if not self._machine.is_up:

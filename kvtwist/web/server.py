@@ -139,13 +139,13 @@ def as_json(fields: Mapping[str, Any]) -> Reply:
     return Reply(json.dumps(fields) + "\n", "application/json")
 
 
-def readiness(trouble: str) -> Reply:
+def readiness(problem: str) -> Reply:
     """The answer of ``/health/ready``.
 
-    :param trouble: why the program that asks should go elsewhere; empty if it should not.
+    :param problem: why the program that asks should go elsewhere; empty if it should not.
     """
-    if trouble:
-        return Reply(f"{printable(trouble)}\n", status=http.SERVICE_UNAVAILABLE)
+    if problem:
+        return Reply(f"{printable(problem)}\n", status=http.SERVICE_UNAVAILABLE)
     return Reply("ready\n")
 
 

@@ -51,7 +51,7 @@ class _Node:
 
     target: Target
     name: str = ""
-    trouble: str = ""
+    problem: str = ""
     started_ms: int = 0
     last: int = 0
     last_seconds: float = 0.0
@@ -75,9 +75,9 @@ class EventReader:
         self._delivering: Any = None
 
     @property
-    def troubles(self) -> dict[Target, str]:
+    def problems(self) -> dict[Target, str]:
         """Why a node does not answer, in a few words."""
-        return {each.target: each.trouble for each in self._following if each.trouble}
+        return {each.target: each.problem for each in self._following if each.problem}
 
     def start(self, targets: Iterable[Target]) -> Deferred[None]:
         """Follow *targets*, too. A member that is followed already goes on at its new address.
@@ -132,11 +132,11 @@ class EventReader:
             try:
                 has_all = await self._read(node)
             except (KvtwistError, ValueError) as error:
-                node.trouble = str(error)
+                node.problem = str(error)
                 self._caught_up(node)
                 await deferLater(self._reactor, RETRY_SECONDS, lambda: None)
             else:
-                node.trouble = ""
+                node.problem = ""
                 if has_all:
                     self._caught_up(node)
 

@@ -150,7 +150,7 @@ class Campaign(ABC):
         self._problems += self._cluster.stop_all(STOP_SECONDS_MAX)
         self._problems += self._cluster.ended_unasked
         self._problems += self._faults.problems
-        self._problems += self._cluster.troubles()
+        self._problems += self._cluster.problems()
 
     def judge(self) -> Report:
         """Complete the report: counts, outages, and the results of the checker."""

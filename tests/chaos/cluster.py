@@ -15,7 +15,7 @@ from tests.chaos.network import Network
 
 _OWN_PORT = 8000
 _IN_SERVICE = re.compile(r" (is back in|bootstrapped|joined|rejoined, with empty memory,) cluster ")
-_TROUBLE = re.compile(r"Traceback|Unhandled|#critical")
+_PROBLEM = re.compile(r"Traceback|Unhandled|#critical")
 _HAS_LEFT = {
     0: re.compile(r".* has left the cluster, and other members have its data.*"),
     1: re.compile(r".* was removed from the cluster while it was away, and other members have .*"),
@@ -211,7 +211,7 @@ class Cluster:
                 wrong.append(f"node-{number} ended with {program.status}, and not in order")
         return wrong
 
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """Return for each process the number of errors in its output, and the first one."""
         found = []
         for number, lives in self._lives.items():
@@ -219,9 +219,9 @@ class Cluster:
                 said = program.output
                 for expected in (*_HAS_LEFT.values(), _MUST_WAIT):
                     said = expected.sub("", said)  # `look` finds out whether they may say that
-                first = _TROUBLE.search(said)
+                first = _PROBLEM.search(said)
                 if first is not None:
-                    times = len(_TROUBLE.findall(said))
+                    times = len(_PROBLEM.findall(said))
                     raised = _RAISED.search(said, first.start())
                     what = " ".join((raised or first).group().split())
                     found.append(f"node-{number}, life {life}, {times} times: {what[:300]}")

@@ -261,8 +261,8 @@ class Worker:
         try:
             return await call
         except ManyFailed as error:
-            for key, trouble in error.errors.items():
-                self._history.failed(tickets[key], trouble)
+            for key, problem in error.errors.items():
+                self._history.failed(tickets[key], problem)
             return error.results
 
     async def _pause(self, seconds: float) -> None:

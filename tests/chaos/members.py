@@ -160,9 +160,9 @@ class Members:
         first."""
         cluster = self._cluster
         while not self._is_over:
-            trouble = await self._moves.trouble()
+            problem = await self._moves.problem()
             is_whole = all(map(cluster.is_up, cluster.numbers)) and not cluster.starting
-            if is_whole and not trouble:
+            if is_whole and not problem:
                 return self._random.choice(cluster.numbers)
             await self._pause(_LOOK_SECONDS)
         return None

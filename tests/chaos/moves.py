@@ -90,7 +90,7 @@ class Moves:
             self._record(latest)
         return latest
 
-    async def trouble(self) -> str:
+    async def problem(self) -> str:
         """Return what is left to do; empty if all nodes that should run are active members, have
         the same map and the wanted layout, and have the replicas that a new cluster would give
         them."""

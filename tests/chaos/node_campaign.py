@@ -152,10 +152,10 @@ class NodeCampaign(Campaign):
             )
             return
         end = self._clock() + MOVES_SECONDS_MAX
-        while trouble := await self._moves.trouble():
+        while problem := await self._moves.problem():
             if self._clock() > end:
                 self._problems.append(
-                    f"moves did not end within {MOVES_SECONDS_MAX:g} s: {trouble}"
+                    f"moves did not end within {MOVES_SECONDS_MAX:g} s: {problem}"
                 )
                 return
             await self._sleep(WATCH_SECONDS)

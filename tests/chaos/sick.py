@@ -276,7 +276,7 @@ class Trial:
         ]
         print(f"changes of leader: {len(changes)}", *changes, sep="\n")
         self.cluster.look()
-        wrong = self.cluster.ended_unasked + self.cluster.troubles()
+        wrong = self.cluster.ended_unasked + self.cluster.problems()
         grace = GRACE_SECONDS[self.options.sickness]
         if late := [(began, error) for began, error in failed if began >= grace]:
             wrong.append(f"{len(late)} calls failed, the first at {late[0][0]:.1f}: {late[0][1]!r}")

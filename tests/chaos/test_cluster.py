@@ -43,7 +43,7 @@ class ClusterTests(SynchronousTestCase):
         cluster._lives[2].append(Ended(status, output))  # type: ignore[arg-type]
         cluster._running.add(2)
         cluster.look()
-        return cluster.away, self.started, len(cluster.ended_unasked), len(cluster.troubles())
+        return cluster.away, self.started, len(cluster.ended_unasked), len(cluster.problems())
 
     def test_left(self) -> None:
         """A node that was told to leave may end. It is away then."""

@@ -48,9 +48,9 @@ class TtlTests(DurableCase):
 
     def test_keys_expire_once_a_full_disk_has_room(self):
         self.write(3)
-        self.cluster.disks[1].trouble = full()
+        self.cluster.disks[1].problem = full()
         self.cluster.run(10)
-        self.cluster.disks[1].trouble = None
+        self.cluster.disks[1].problem = None
         self.cluster.run(15)
         self.assertIsNone(self.get("k"))
 

@@ -73,7 +73,7 @@ class StallTests(FeedCase):
         self.check(self.hang)
 
     def test_failing_slowly(self):
-        """Slower than a client asks again, once it is in trouble."""
+        """Slower than a client asks again, once it has a problem."""
 
         async def fail(first):
             await deferLater(self.reactor, 3)

@@ -144,7 +144,7 @@ class Gateways:
         command = (*self._twistd, "-n", "kvnode", *options, *self._options)
         return self._processes.run(command, f"gate-{port}")
 
-    def trouble(self, number: int = 0) -> str:
+    def problem(self, number: int = 0) -> str:
         """Why a gateway is not ready; empty if it is."""
         try:
             urlopen(f"http://127.0.0.1:{self._http_ports[number]}/health/ready", timeout=30).close()

@@ -36,5 +36,5 @@ class ForwardingTests(SynchronousTestCase):
         self.assertEqual(DONE_MIN - Counter(said["done"]), {})
         for node in processes.nodes.values():
             self.assertNotIn("dropped", node.output)
-        trouble = [(node, link) for node, links in said["unreachable"].items() for link in links]
-        self.assertEqual(trouble, [])
+        problem = [(node, link) for node, links in said["unreachable"].items() for link in links]
+        self.assertEqual(problem, [])

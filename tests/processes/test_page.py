@@ -241,15 +241,15 @@ class RecordingTests(PageTests):
             self.assertEqual(await self.text("#sentence"), sentence)
             self.assertIn(leader, await self.text("#partitions [data-partition='1'] td"))
 
-    async def test_short_trouble(self) -> None:
-        """While the recording plays, trouble that lasts for less than 0.8 s gets no headline."""
+    async def test_short_problem(self) -> None:
+        """While the recording plays, a problem that lasts for less than 0.8 s gets no headline."""
         await self.show(*FAILOVER)
         await self.browser.evaluate("goTo(20.1, true)")
         self.assertEqual(await self.text("#sentence"), "Everything works.")
 
-    async def test_trouble_that_changes(self) -> None:
-        """Trouble that lasts gets a headline after 0.8 s, even if its sentence has changed since it
-        began. At the end of a slow replay, the headline does not go back to what was before."""
+    async def test_problem_that_changes(self) -> None:
+        """A problem that lasts gets a headline after 0.8 s, even if its sentence has changed since
+        it began. At the end of a slow replay, the headline does not go back to what was before."""
         await self.show(*FAILOVER)
         lost = "Everything works, but node-2 is down."
         await self.browser.evaluate("goTo(20.85, true)")
@@ -799,7 +799,7 @@ class QueueDashboardTests(BrowserTests):
         self.server.signal(signal.SIGCONT)
         await self.sees("#sentence", "There are no queues.")
 
-    async def test_trouble_replaces_the_data(self):
+    async def test_problem_replaces_the_data(self):
         await self.client.queue("mail").put("hello")
         await self.sees("#jobs", "hello")
         for headers, status in (({}, 200), ({"Host": "other.example"}, 403)):

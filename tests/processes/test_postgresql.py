@@ -149,7 +149,7 @@ class StandbyTests(PostgresqlCase):
         until(lambda: standby.sql("SELECT pg_get_wal_replay_pause_state()") == "paused")
         client.put("fig", "new")
         switch()
-        until(self.gateways.trouble)
+        until(self.gateways.problem)
         impatient = client.with_timeout(1)
         self.assertRaises(Unavailable, impatient.get, "fig")
         self.assertRaises(Unavailable, list, impatient.scan())
@@ -180,9 +180,9 @@ class StandbyTests(PostgresqlCase):
             ("synchronous_standby_names", "x", ""),
         )
         for setting, bad, good in cases:
-            until(lambda: not self.gateways.trouble())
+            until(lambda: not self.gateways.problem())
             self.server.set(setting, bad)
-            until(self.gateways.trouble)
+            until(self.gateways.problem)
             for _ in range(3):
                 self.assertRaises(KvtwistError, self.client(timeout_seconds=1).put, "other", "")
             self.assertEqual([item.value for item in client.scan()], [b"green"])
@@ -190,7 +190,7 @@ class StandbyTests(PostgresqlCase):
             waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
             self.assertLessEqual(int(self.server.sql(waiting)), 1)
             self.server.set(setting, good)
-        until(lambda: not self.gateways.trouble())
+        until(lambda: not self.gateways.problem())
 
 
 class FrozenTests(PostgresqlCase):

@@ -70,7 +70,7 @@ class HostTests(PostgresqlCase):
         self.start(f"{url_of(self.server.port, standby.port)}?target_session_attrs=read-write")
         self.server.set("default_transaction_read_only", "on")
         reasons = f"{self.server.port}: it is read-only", f"{standby.port}: it is a standby"
-        until(lambda: all(reason in self.gateways.trouble() for reason in reasons))
+        until(lambda: all(reason in self.gateways.problem() for reason in reasons))
 
 
 class SecondGatewayTests(PostgresqlCase):

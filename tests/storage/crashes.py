@@ -105,9 +105,9 @@ def survey(path: Path, done: set[int], refused: set[int]) -> tuple[set[int], lis
         restored = {}
         groups = [place(number) for number in range(PARTITIONS)]
         for group in groups:
-            numbers, troubles = _survey_group(directory, group)
+            numbers, group_problems = _survey_group(directory, group)
             found |= numbers
-            problems += troubles
+            problems += group_problems
             state = logs.load(directory.engine, group, 0)
             assert state is not None
             restored[group] = 1, state

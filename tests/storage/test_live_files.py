@@ -88,7 +88,7 @@ class FilesCase(SynchronousTestCase):
 
     def assert_sound(self):
         self.probe()
-        self.assertEqual((self.store.trouble, self.store.why_unknown()), ("", ""))
+        self.assertEqual((self.store.problem, self.store.why_unknown()), ("", ""))
 
 
 class LossTests(FilesCase):

@@ -50,21 +50,21 @@ class Disk(MemoryEngine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.trouble: Exception | None = None
+        self.problem: Exception | None = None
         self.commits: list[tuple[int, bool]] = []
         self.reopened = 0
         self.closed = False
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
-        if self.trouble is not None:
-            raise self.trouble
+        if self.problem is not None:
+            raise self.problem
         self.commits.append((len(batch.operations), sync))
         super().commit(batch, sync=sync)
 
     def reopen(self) -> None:
         self.reopened += 1
-        if self.trouble is not None:
-            raise self.trouble
+        if self.problem is not None:
+            raise self.problem
 
     def close(self) -> None:
         self.closed = True
@@ -154,13 +154,13 @@ class GroupCommitTests(StoreCase):
 
 
 class FailureTests(StoreCase):
-    def broken(self, trouble: Exception) -> tuple[Deferred[None], Deferred[None]]:
-        """Return a write whose commit fails with *trouble*, and one that waited for the next
+    def broken(self, problem: Exception) -> tuple[Deferred[None], Deferred[None]]:
+        """Return a write whose commit fails with *problem*, and one that waited for the next
         commit."""
         failing = self.store.write(put(b"failing"))
         self.turn()
         waiting = self.store.write(put(b"waiting"))
-        self.disk.trouble = trouble
+        self.disk.problem = problem
         self.writer.work()
         return failing, waiting
 
@@ -171,7 +171,7 @@ class FailureTests(StoreCase):
         failing, waiting = self.broken(StoreFailed("fdatasync: Input/output error"))
         self.failureResultOf(failing, OutcomeUnknown)
         self.failureResultOf(waiting, StoreFailed)
-        self.disk.trouble = None
+        self.disk.problem = None
         self.failureResultOf(self.store.write(put(b"later")), StoreFailed)
         self.clock.advance(60)
         self.assertEqual(self.writer.jobs, [])
@@ -209,11 +209,11 @@ class FailureTests(StoreCase):
         self.clock.advance(REOPEN_SECONDS)
         self.reader.work()
         self.assertIs(self.store.condition, StoreCondition.FULL)
-        self.disk.trouble = DiskFull("it needs 9 MiB to go on")
+        self.disk.problem = DiskFull("it needs 9 MiB to go on")
         self.clock.advance(REOPEN_SECONDS)
         self.reader.work()
-        self.assertIn("9 MiB", self.store.trouble)
-        self.disk.trouble = None
+        self.assertIn("9 MiB", self.store.problem)
+        self.disk.problem = None
         self.clock.advance(REOPEN_SECONDS)
         self.reader.work()
         self.assertEqual((self.store.condition, told), (StoreCondition.OPEN, ["full", "again"]))
@@ -227,7 +227,7 @@ class FailureTests(StoreCase):
         """If the database cannot be reopened, the store has failed for ever."""
         for lost in self.broken(DiskFull("full")):
             self.failureResultOf(lost)
-        self.disk.trouble = StoreFailed("Input/output error")
+        self.disk.problem = StoreFailed("Input/output error")
         self.clock.advance(REOPEN_SECONDS)
         self.reader.work()
         self.assertIs(self.store.condition, StoreCondition.FAILED)
@@ -269,7 +269,7 @@ class ClosingTests(StoreCase):
         """A store with a full disk can be closed."""
         failing = self.store.write(put(b"a"))
         self.turn()
-        self.disk.trouble = DiskFull("full")
+        self.disk.problem = DiskFull("full")
         self.writer.work()
         self.failureResultOf(failing, OutcomeUnknown)
         closed = self.store.close()

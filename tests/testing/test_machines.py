@@ -297,15 +297,15 @@ class DiskTests(WorldCase):
             seen.add((bool(self.kept()), bool(disk.marks)))
         self.assertEqual(seen, {(False, False), (True, False), (True, True)})
 
-    def test_trouble(self) -> None:
+    def test_problem(self) -> None:
         """A failed write can still be on the disk later (S1, S2)."""
-        for trouble, kind in ((failed(), StoreFailed), (full(), DiskFull)):
+        for problem, kind in ((failed(), StoreFailed), (full(), DiskFull)):
             seen = set()
             for _ in range(50):
                 self.disk = Disk(self.disk._random, DiskQuality())
-                self.disk.trouble = trouble
+                self.disk.problem = problem
                 self.assertRaises(kind, self.write, b"k", True)
-                self.disk.trouble = None
+                self.disk.problem = None
                 self.disk.crash()
                 seen.add(bool(self.kept()))
             self.assertEqual(seen, {True, False})
@@ -315,12 +315,12 @@ class DiskTests(WorldCase):
         for _ in range(50):
             self.disk = Disk(self.disk._random, DiskQuality())
             engine = SimulatedEngine(self.disk)
-            self.disk.trouble = full()
+            self.disk.problem = full()
             batch = Batch()
             batch.put(b"k", b"v")
             self.assertRaises(DiskFull, engine.commit, batch, sync=True)
             seen = engine.get(b"k")
-            self.disk.trouble = None
+            self.disk.problem = None
             engine.reopen()
             self.assertEqual(seen is not None, bool(self.disk.unsynced))
             self.assertEqual(engine.get(b"k"), seen)

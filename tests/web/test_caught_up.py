@@ -96,9 +96,9 @@ class EachTests(SynchronousTestCase):
 
     def test_after_a_full_disk(self):
         shorten_logs(self, 1)
-        self.cluster.disks[3].trouble = full()
+        self.cluster.disks[3].problem = full()
         self.write()
-        self.cluster.disks[3].trouble = None
+        self.cluster.disks[3].problem = None
         self.assert_counts_when_it_passes()
 
     def test_after_a_freeze(self):

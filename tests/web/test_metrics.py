@@ -125,7 +125,7 @@ class ClusterMetricsTests(SynchronousTestCase):
 
     def test_full_disk(self) -> None:
         """A node with a full disk leads nothing, and the others lead everything."""
-        self.cluster.disks[1].trouble = DiskFull("the disk is full")
+        self.cluster.disks[1].problem = DiskFull("the disk is full")
         for number in range(20):
             self.client.put(f"key-{number}", "value").addErrback(lambda _: None)
         self.cluster.run(5.0)

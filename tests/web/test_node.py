@@ -89,11 +89,11 @@ class ReadinessTests(SynchronousTestCase):
         """A node is not ready while its disk is full. It learns that from the next write."""
         self.found()
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.cluster.client().put("key", "value").addErrback(lambda _: None)
         self.cluster.run(NOTICED_SECONDS)
         self.assertEqual(self.ready(), (503, "node-1 cannot write: the disk is full\n"))
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(NOTICED_SECONDS)
         self.assertEqual(self.ready()[0], 200)
 

@@ -278,8 +278,8 @@ def _durability_object(partition_map: PartitionMap | None) -> dict[str, Any]:
 
 def _tally_object(tally: Tally, seconds: float) -> dict[str, Any]:
     def counts(is_unknown: bool) -> dict[str, int]:
-        troubles = tally.troubles.items()
-        return {name: one.count for name, one in troubles if one.is_unknown is is_unknown}
+        problems = tally.problems.items()
+        return {name: one.count for name, one in problems if one.is_unknown is is_unknown}
 
     latencies = _latencies_ms(tally.latencies)
     return {
@@ -287,7 +287,7 @@ def _tally_object(tally: Tally, seconds: float) -> dict[str, Any]:
         "not_found": tally.not_found,
         "not_done": counts(False),
         "unknown": counts(True),
-        "first_errors": {name: trouble.first for name, trouble in tally.troubles.items()},
+        "first_errors": {name: problem.first for name, problem in tally.problems.items()},
         "operations_per_second": round(_rate(tally.answered, seconds), 1),
         "latency_ms": {name: round(value, 3) for name, value in latencies.items()} or None,
     }
@@ -328,7 +328,7 @@ def report_lines(load: Load, columns_max: int | None = None) -> list[str]:
             [_latency_row(tally) for tally in load.tallies],
             columns_max,
         ),
-        *_trouble_lines(load.tallies),
+        *_problem_lines(load.tallies),
     ]
 
 
@@ -381,13 +381,13 @@ def _latency_row(tally: Tally) -> list[str]:
     return [tally.name, *(figures or ["-"] * (len(PERCENTILES) + 2))]
 
 
-def _trouble_lines(tallies: list[Tally]) -> Iterator[str]:
-    troubles = [(tally, *item) for tally in tallies for item in tally.troubles.items()]
-    if troubles:
+def _problem_lines(tallies: list[Tally]) -> Iterator[str]:
+    problems = [(tally, *item) for tally in tallies for item in tally.problems.items()]
+    if problems:
         yield ""
-    for tally, name, trouble in troubles:
-        outcome = "unknown" if trouble.is_unknown else "not done"
-        yield f"{tally.name}: {trouble.count:,} {outcome}, {name}; the first: {trouble.first}"
+    for tally, name, problem in problems:
+        outcome = "unknown" if problem.is_unknown else "not done"
+        yield f"{tally.name}: {problem.count:,} {outcome}, {name}; the first: {problem.first}"
 
 
 # -- the process ----------------------------------------------------------------------------------

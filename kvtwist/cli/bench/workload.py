@@ -138,7 +138,7 @@ class LatencyHistogram:
 
 
 @dataclass(slots=True)
-class Trouble:
+class Problem:
     """Operations that failed with the same error.
 
     :ivar first: the message of the first one, in one line.
@@ -156,7 +156,7 @@ class Tally:
     :ivar started: the number of operations that were sent.
     :ivar latencies: of all operations that were done, also gets of missing keys.
     :ivar not_found: the number of gets of missing keys.
-    :ivar troubles: the failures, by the name of the error's class.
+    :ivar problems: the failures, by the name of the error's class.
     """
 
     def __init__(self, name: str, writes: bool) -> None:
@@ -164,7 +164,7 @@ class Tally:
         self.started = 0
         self.not_found = 0
         self.latencies = LatencyHistogram()
-        self.troubles: dict[str, Trouble] = {}
+        self.problems: dict[str, Problem] = {}
         self._writes = writes
 
     @property
@@ -180,12 +180,12 @@ class Tally:
     @property
     def not_done(self) -> int:
         """The number of operations that were certainly not done."""
-        return sum(trouble.count for trouble in self.troubles.values() if not trouble.is_unknown)
+        return sum(problem.count for problem in self.problems.values() if not problem.is_unknown)
 
     @property
     def unknown(self) -> int:
         """The number of operations that may or may not have been done."""
-        return sum(trouble.count for trouble in self.troubles.values() if trouble.is_unknown)
+        return sum(problem.count for problem in self.problems.values() if problem.is_unknown)
 
     def failed(self, error: KvtwistError) -> None:
         """Count an operation that ended with *error*. A failed read is never unknown, because it
@@ -201,6 +201,6 @@ class Tally:
             self._count("Interrupted", left, self._writes, message)
 
     def _count(self, name: str, count: int, is_unknown: bool, message: str) -> None:
-        if name not in self.troubles:
-            self.troubles[name] = Trouble(" ".join(message.split()), is_unknown)
-        self.troubles[name].count += count
+        if name not in self.problems:
+            self.problems[name] = Problem(" ".join(message.split()), is_unknown)
+        self.problems[name].count += count

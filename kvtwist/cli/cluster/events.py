@@ -43,7 +43,7 @@ async def events(
     reader = EventReader(reactor, partial(probe, client), timeline.add)
     try:
         await reader.start(partition_map.members)
-        _report_missing(printer, partition_map, reader.troubles)
+        _report_missing(printer, partition_map, reader.problems)
         is_end = True
         while True:
             now_seconds = reactor.seconds()
@@ -58,11 +58,11 @@ async def events(
 
 
 def _report_missing(
-    printer: Printer, partition_map: PartitionMap, troubles: dict[Target, str]
+    printer: Printer, partition_map: PartitionMap, problems: dict[Target, str]
 ) -> None:
     for member in partition_map.members:
-        if member in troubles:
-            printer.error(f"the events of {member.name} are missing: {troubles[member]}")
+        if member in problems:
+            printer.error(f"the events of {member.name} are missing: {problems[member]}")
 
 
 def _print(

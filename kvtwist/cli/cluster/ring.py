@@ -66,9 +66,9 @@ def no_cluster(survey: Survey) -> Unavailable:
     for name, missing in survey.waiting().items():
         message = f"the cluster is not bootstrapped yet: {name} waits for {', '.join(missing)}"
         return Unavailable(message, waiting_for=missing)
-    troubles = ", ".join(f"{address} ({why})" for address, why in survey.answers.items())
+    problems = ", ".join(f"{address} ({why})" for address, why in survey.answers.items())
     return Unavailable(
-        f"no node can be reached: {troubles}", waiting_for=[*map(str, survey.answers)]
+        f"no node can be reached: {problems}", waiting_for=[*map(str, survey.answers)]
     )
 
 
@@ -83,7 +83,7 @@ def _state_lines(verdict: Verdict, durable: bool, columns_max: int | None) -> It
             f"quorum           {verdict.needed} of {counted(verdict.voters, 'replica')}; "
             f"{verdict.present} {takes} part"
         )
-    no = f"{'unknown' if verdict.is_unknown else 'no'}: {verdict.trouble}"
+    no = f"{'unknown' if verdict.is_unknown else 'no'}: {verdict.problem}"
     yield f"available        {'yes' if verdict.is_available else no}"
     if durable:
         yield ""

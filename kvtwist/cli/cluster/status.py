@@ -24,8 +24,8 @@ from kvtwist.core.status.health import (
     ReplicaProblem,
     Verdict,
     by_endless_copy,
+    by_problem,
     by_replica_problem,
-    by_trouble,
 )
 from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.core.status.links import unconnected
@@ -104,10 +104,10 @@ def _missing(survey: ClusterStatus) -> str:
     if alarm := survey.alarm():
         return alarm.text
     verdicts = survey.verdicts(range(survey.partition_map.settings.partitions))
-    if any(each.trouble or each.replica_problems for each in verdicts):
+    if any(each.problem or each.replica_problems for each in verdicts):
         return next(_problems(verdicts))
     meta = survey.verdict_of_meta()
-    if meta is not None and (meta.trouble or meta.replica_problems):
+    if meta is not None and (meta.problem or meta.replica_problems):
         return "the meta group is short of a replica"
     if unchecked := survey.unchecked():
         return str(unchecked[0])
@@ -177,7 +177,7 @@ def _meta_lines(meta: Verdict) -> Iterator[str]:
     so."""
     name = "the meta group, which no read or write needs"
     if not meta.is_available:
-        yield f"{_label(meta)}: {name}: {meta.trouble}"
+        yield f"{_label(meta)}: {name}: {meta.problem}"
         return
     for problem in meta.replica_problems:
         if problem.ends_by_itself:
@@ -216,7 +216,7 @@ def _member_lines(
 def _fitted(
     head: Sequence[str], rows: Sequence[Sequence[str]], columns_max: int | None
 ) -> list[str]:
-    """Return the table of members. On a narrow terminal, troubles move below it, and the least
+    """Return the table of members. On a narrow terminal, problems move below it, and the least
     important columns are left out."""
     lines = table(head, rows)
     if columns_max is None or max(map(len, lines)) <= columns_max:
@@ -258,9 +258,9 @@ def _answer_cells(
 
 
 def _answers(answer: Values, missing: str) -> str:
-    trouble = ", ".join(answer["unreachable"])
+    problem = ", ".join(answer["unreachable"])
     yes = f"yes, via {answer['via']}" if "via" in answer else "yes"
-    answers = f"{yes}, but cannot reach {trouble}" if trouble else yes
+    answers = f"{yes}, but cannot reach {problem}" if problem else yes
     return f"{answers}; no answer about its replicas: {missing}" if missing else answers
 
 
@@ -304,9 +304,9 @@ def _problems(verdicts: Sequence[Verdict]) -> Iterator[str]:
     """Yield all problems with their partitions. Then yield those that move to another member, and
     those that another member than their owner leads."""
     elsewhere = [each for each in verdicts if each.leader and not each.is_led_by_owner]
-    for trouble, numbers in by_trouble(verdicts).items():
+    for problem, numbers in by_problem(verdicts).items():
         first = next(each for each in verdicts if each.partition == numbers[0])
-        yield f"{_label(first)}: {partitions(numbers)}: {trouble}"
+        yield f"{_label(first)}: {partitions(numbers)}: {problem}"
     for member, numbers in by_endless_copy(verdicts).items():
         yield (
             f"cannot catch up: {partitions(numbers)}: each snapshot is out of date when it reaches "
@@ -363,7 +363,7 @@ def _disk(answer: Values) -> str:
 
 def _partition_row(verdict: Verdict) -> tuple[str, ...]:
     lag = max((seen.lag for seen in verdict.replicas if seen.lag is not None), default=None)
-    state = verdict.trouble or "; ".join(map(_short, verdict.replica_problems)) or "ok"
+    state = verdict.problem or "; ".join(map(_short, verdict.replica_problems)) or "ok"
     return (
         "meta" if verdict.partition is None else f"{verdict.partition}",
         verdict.owner,

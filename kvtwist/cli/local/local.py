@@ -22,7 +22,7 @@ from kvtwist.cli.signals import Interruption
 from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.cluster.groups import EACH
-from kvtwist.core.status.health import by_trouble
+from kvtwist.core.status.health import by_problem
 from kvtwist.core.status.layouts import AWAITS_LAYOUT
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
@@ -169,11 +169,11 @@ class LocalCluster:
         deadline = self._reactor.seconds() + READY_SECONDS_MAX
         try:
             while len(self._running) == len(self._nodes):
-                trouble = await self._trouble(client)
-                if not trouble:
+                problem = await self._problem(client)
+                if not problem:
                     return True
                 if self._reactor.seconds() > deadline:
-                    self._printer.error(f"not ready within {READY_SECONDS_MAX:g} s: {trouble}")
+                    self._printer.error(f"not ready within {READY_SECONDS_MAX:g} s: {problem}")
                     break
                 await task.deferLater(self._reactor, 0.05, lambda: None)
         finally:
@@ -193,7 +193,7 @@ class LocalCluster:
         if late.active():
             late.cancel()
 
-    async def _trouble(self, client: Client) -> str:
+    async def _problem(self, client: Client) -> str:
         """Return why the cluster is not ready, or an empty text if it is."""
         survey = Survey(client.ask)
         try:
@@ -210,8 +210,8 @@ class LocalCluster:
         assert survey.partition_map is not None
         await survey.ask_replicas(survey.partition_map.members, 0, None)
         verdicts = survey.verdicts(range(survey.partition_map.settings.partitions))
-        troubles = by_trouble(verdicts)
-        return next((f"{partitions(numbers)}: {why}" for why, numbers in troubles.items()), "")
+        problems = by_problem(verdicts)
+        return next((f"{partitions(numbers)}: {why}" for why, numbers in problems.items()), "")
 
     def _ended(self, how: str, node: Child) -> None:
         self._running.discard(node)

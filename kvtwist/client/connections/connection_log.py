@@ -35,7 +35,7 @@ class ConnectionLog:
     def attempt_failed(self, route: Route) -> None:
         if self._states.get(route) == "closed":
             self._states[route] = "lost"
-            self._log_change(_subject(route), f"is lost: {route.trouble}")
+            self._log_change(_subject(route), f"is lost: {route.problem}")
 
 
 def _subject(route: Route) -> str:

@@ -333,7 +333,7 @@ class Links:
             self._expiry.check(self.log, self.freezes.wall_seconds())
         if self.log.wants_debug and not self.is_stopped:
             kind = "connection" if link in self.dialled() else "tunnel"
-            news = "is open" if link.connection else f"is down: {link.trouble}"
+            news = "is open" if link.connection else f"is down: {link.problem}"
             self.log.debug(f"the {kind} to {link.address}", news)
         for route in self.all():
             # The log names members, and several routes can share this address.
@@ -494,11 +494,11 @@ class Links:
     def unreachable(self) -> NotSent:
         """An error that says for each node why the client cannot use it."""
         links = self.all()
-        troubles = ", ".join(
-            f"{link.address} ({link.trouble or 'no answer yet'})" for link in links
+        problems = ", ".join(
+            f"{link.address} ({link.problem or 'no answer yet'})" for link in links
         )
         return NotSent(
-            f"no node can be reached: {troubles}",
+            f"no node can be reached: {problems}",
             waiting_for=[str(link.address) for link in links],
         )
 

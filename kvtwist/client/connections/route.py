@@ -77,13 +77,13 @@ class Route:
         return not self._is_stopped and (is_cut or self.link is self.detour.link)
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """Why there is no connection, in a few words; empty if there is one."""
         if self.connection is not None:
             return ""
         there = self.direct.handshake
         if there is None:
-            return self.direct.trouble
+            return self.direct.problem
         if self._cluster_id not in ("", there.cluster_id):
             return "it belongs to another cluster, or to none yet"
         return f"{shown(there.name)} is there now"
@@ -188,7 +188,7 @@ class Route:
 
     def not_sent(self) -> NotSent:
         """The error for a request while there is no connection."""
-        why = self.trouble or "connection lost"
+        why = self.problem or "connection lost"
         direct, tunnel = self.direct, self.detour.link
         is_greeting = direct.is_first_attempt and direct.was_accepted
         is_mute = is_greeting or direct.is_mute or (tunnel is not None and tunnel.is_mute)

@@ -71,15 +71,15 @@ class _Read:
 class _Queue:
     """The reads of one partition, or those of several.
 
-    :ivar trouble: the error of the last page, if it has failed.
-    :ivar troubled: the partition and the node of that error.
+    :ivar problem: the error of the last page, if it has failed.
+    :ivar failed_at: the partition and the node of that error.
     """
 
     waiting: deque[tuple[_Read, Deferred[Pages]]] = field(default_factory=deque)
     in_flight: int = 0
     answered_at: float = 0.0
-    trouble: KvtwistError | None = None
-    troubled: tuple[int | None, Route | None] = None, None
+    problem: KvtwistError | None = None
+    failed_at: tuple[int | None, Route | None] = None, None
     is_draining: bool = False
 
 
@@ -117,11 +117,11 @@ class ScanPages:
             if answer.called:
                 continue
             seconds = read.timeout_seconds
-            if queue.trouble is not None:
+            if queue.problem is not None:
                 seconds -= self._seconds() - max(read.began, queue.answered_at)
                 if seconds <= 0:
-                    read.trace.note(1, *queue.troubled)
-                    answer.errback(Failure(queue.trouble))
+                    read.trace.note(1, *queue.failed_at)
+                    answer.errback(Failure(queue.problem))
                     continue
             queue.in_flight += 1
             read.reading = Deferred.fromCoroutine(self._read_in_turn(read, seconds))
@@ -147,9 +147,9 @@ class ScanPages:
         queue = self._queues[name]
         queue.in_flight -= 1
         if not isinstance(result, Failure):
-            queue.answered_at, queue.trouble = self._seconds(), None
+            queue.answered_at, queue.problem = self._seconds(), None
         elif isinstance(result.value, Unavailable):
-            queue.trouble, queue.troubled = result.value, (trace.partition, trace.route)
+            queue.problem, queue.failed_at = result.value, (trace.partition, trace.route)
         if not answer.called:
             answer.callback(result)  # of a failure, its errback
         self._drain(name)

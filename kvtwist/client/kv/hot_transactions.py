@@ -5,7 +5,7 @@ flight, later ones wait in a `GroupCommit`, and are sent as one. Each operation 
 it, so the calls get the results that they would get one after the other.
 
 1. **The calls of a queue have common keys in several logs**, one of which names the coordinator,
-   and nearly the same deadline. Trouble with these keys would fail each call alone too.
+   and nearly the same deadline. A problem with these keys would fail each call alone too.
 2. **No call waits for one with which it could not share.**
 3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
 4. **Transactions that write are sent in the order of their calls**, if they have a common key. So

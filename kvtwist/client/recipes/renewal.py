@@ -87,7 +87,7 @@ class Renewal:
         self._is_gone = False  # given back, or lost by the cluster's word
         self._told = ""  # why the lease has run out, once the program knows; set by any thread
         self._stall = began, 0.0  # the end and the length of the longest one
-        self._trouble = ""  # of the last renewal
+        self._problem = ""  # of the last renewal
         self._request: Deferred[bool] | None = None
         self._timer: Any = None
         self._due_seconds = began
@@ -277,12 +277,12 @@ class Renewal:
         self._stop_timer()
         error = result.value if isinstance(result, Failure) else None
         is_proof = not self._changes and version == self.version  # rule 4
-        self._trouble = "" if error is None else str(error)
+        self._problem = "" if error is None else str(error)
         if result is True:
             self._extend(began)
             self._renew_at(began + RENEWAL_PART * self._ttl_seconds)
         elif is_proof and isinstance(error, VersionMismatch | None):
-            self._trouble = ""
+            self._problem = ""
             self._lose_for_sure(_DELETED if error is None else _reason(error))
         else:
             self._renew_at(self.kv.seconds() + RETRY_PART * self._ttl_seconds)
@@ -305,7 +305,7 @@ class Renewal:
             return f"{LEASE_OVER}: {links.why_stopped}"
         self._is_cut_off = seconds < STALL_PART * self._ttl_seconds
         if self._is_cut_off:
-            return f"{LEASE_OVER}: {self._trouble or 'the cluster did not answer'}"
+            return f"{LEASE_OVER}: {self._problem or 'the cluster did not answer'}"
         return (
             f"{LEASE_OVER}: the client did not run for at least {seconds:.1f} s, because the "
             "process was suspended, or a call blocked the event loop or kept the GIL. Avoid that, "

@@ -70,7 +70,7 @@ class Maps:
         self._callers: list[tuple[float, int, Deferred[PartitionMap]]] = []  # a heap by deadline
         self._arrivals = count()
         self._is_fetching = self._has_short_timeouts = False
-        self._trouble: KvtwistError | None = None
+        self._problem: KvtwistError | None = None
         self._unanswered = 0
         self._next_look_seconds = self._next_poll_seconds = 0.0
         self._polled_at = self._unstable_until = -inf
@@ -161,12 +161,12 @@ class Maps:
         while self._callers and (self._callers[0][0] <= now or self._callers[0][2].called):
             late.append(heappop(self._callers)[2])
         if late:
-            _give_to_all(late, Failure(self._trouble or self._links.unreachable()))
+            _give_to_all(late, Failure(self._problem or self._links.unreachable()))
         return bool(self._callers)
 
     def _begin(self) -> None:
         if not self._is_fetching:
-            self._is_fetching, self._trouble = True, None
+            self._is_fetching, self._problem = True, None
             Deferred.fromCoroutine(self._fetch()).addBoth(self._fetched)
 
     async def _fetch(self) -> PartitionMap:
@@ -177,7 +177,7 @@ class Maps:
             except KvtwistError as error:
                 if isinstance(error, Refused) or links.is_stopped or not self.is_awaited:
                     raise
-                self._trouble, failures = error, failures + 1
+                self._problem, failures = error, failures + 1
             if links.connected_links():  # otherwise the next attempt waits for one
                 await links.pause(links.jittered(pause_seconds(failures)))
 

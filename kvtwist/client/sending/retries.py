@@ -96,7 +96,7 @@ def pause_seconds(failures: int, error: KvtwistError | None = None, refusals: in
     """
     if failures == 1 and isinstance(error, (SessionRefused, WrongGeneration)):
         return 0.0
-    if isinstance(error, WrongGeneration):  # a leader has answered: the earlier trouble is over
+    if isinstance(error, WrongGeneration):  # a leader has answered: the earlier problem is over
         return PAUSE_SECONDS
     if failures % 2 and error is not None and lesson_of(error) == "redirected":
         return 0.0

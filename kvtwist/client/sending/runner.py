@@ -376,7 +376,7 @@ class RequestRunner:
             if not is_busy(error):
                 window.congested(error, request.weight, request.link)
             elif not window.is_outage:
-                window.trouble = error
+                window.problem = error
         if not is_busy(error):  # otherwise it has not begun, and `NodeLimit` paces it
             request.begin_retries()
 

@@ -128,7 +128,7 @@ class Window:
     :ivar in_flight: the weight of the requests in their first attempt.
     :ivar retrying: the weight of the others.
     :ivar latency_seconds: of the recent answers. It rises at once and falls slowly.
-    :ivar trouble: the last error since the last answer.
+    :ivar problem: the last error since the last answer.
     :ivar disk_seconds: so much latency may be due to slow disks.
     """
 
@@ -153,8 +153,8 @@ class Window:
         "in_flight",
         "latency_seconds",
         "limit",
+        "problem",
         "retrying",
-        "trouble",
     )
 
     def __init__(self, windows: Windows, start: int, limit_max: int) -> None:
@@ -165,7 +165,7 @@ class Window:
         self.in_flight = 0
         self.retrying = 0
         self.latency_seconds = self.disk_seconds = 0.0
-        self.trouble: KvtwistError | None = None
+        self.problem: KvtwistError | None = None
         self._base_seconds = windows.base_seconds_max
         self._calm_seconds = 0.0  # a faster answer changes nothing
         self._answered_at = self._sampled_at = 0.0
@@ -186,7 +186,7 @@ class Window:
     @property
     def is_outage(self) -> bool:
         """Whether the last attempt has found its partition unavailable."""
-        return isinstance(self.trouble, Unavailable)
+        return isinstance(self.problem, Unavailable)
 
     def try_enter(self, weight: int) -> bool:
         """Take a place if one is free. Otherwise `wait` for it."""
@@ -245,7 +245,7 @@ class Window:
         seconds = now - sent_at
         if seconds < self._calm_seconds and not self._waiting:
             return  # nearly all answers: there is nothing to learn
-        self.trouble = None
+        self.problem = None
         # The client's own event loop may have stalled.
         if seconds > PAUSE_SECONDS_MIN and windows.timeouts.was_paused_since(sent_at):
             return  # it says nothing about the cluster
@@ -293,7 +293,7 @@ class Window:
 
     def congested(self, error: KvtwistError, weight: int, route: Route | None) -> None:
         """An attempt has timed out, or found no node with room for it."""
-        self.trouble = error
+        self.problem = error
         if route is not None:
             self._transit_seconds = transit_seconds(route.link)
         self._is_congested, self._calm_seconds = True, 0.0
@@ -311,16 +311,16 @@ class Window:
 
     def shed_error(self) -> Unavailable:
         """The error of a request that gets no place."""
-        trouble = self.trouble
-        if trouble is None:
+        problem = self.problem
+        if problem is None:
             return Unavailable(
                 "overloaded: the request was not sent, because earlier ones of this client used up "
                 "its time. Send fewer at once, raise timeout_seconds, or check kvcli status for an "
                 "outage or an overloaded node"
             )
         return Unavailable(
-            f"the request was not sent, because earlier ones fail: {trouble}",
-            waiting_for=getattr(trouble, "waiting_for", ()),
+            f"the request was not sent, because earlier ones fail: {problem}",
+            waiting_for=getattr(problem, "waiting_for", ()),
         )
 
     def expire(self, now: float) -> bool:

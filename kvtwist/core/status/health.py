@@ -79,12 +79,12 @@ class Cause(Enum):
     """The group has fewer voters than it should have."""
 
 
-class _Trouble(NamedTuple):
+class _Problem(NamedTuple):
     """The fields of a `Verdict` that say why its partition is unavailable."""
 
     text: str = ""
     cause: Cause = Cause.OTHER
-    leader_trouble: str = ""
+    leader_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,23 +154,23 @@ class Verdict:
 
     :ivar members: the members that should hold it, its owner first.
     :ivar group: its Raft group; 0 if no node has reported it.
-    :ivar trouble: why it is unavailable; empty if it is available.
+    :ivar problem: why it is unavailable; empty if it is available.
     :ivar leader: the member that leads; empty if none is known.
     :ivar term: the highest term that a replica has reported.
     :ivar commit: the commit index of the leader, or of the most current replica.
     :ivar voters: the number of voters.
     :ivar replica_problems: only of an available partition.
-    :ivar is_stuck: whether the trouble is a leader that has a majority, but commits nothing.
-    :ivar is_unknown: whether the trouble may be only that the asker cannot reach its replicas.
+    :ivar is_stuck: whether the problem is a leader that has a majority, but commits nothing.
+    :ivar is_unknown: whether the problem may be only that the asker cannot reach its replicas.
     :ivar is_led: whether it is unavailable although its followers hear their leader.
-    :ivar cause: the kind of *trouble*.
-    :ivar leader_trouble: if the leader is the subject of *trouble*, that clause from its name on.
+    :ivar cause: the kind of *problem*.
+    :ivar leader_problem: if the leader is the subject of *problem*, that clause from its name on.
     """
 
     partition: int | None
     members: tuple[str, ...]
     group: int = 0
-    trouble: str = ""
+    problem: str = ""
     leader: str = ""
     term: int = 0
     commit: int = 0
@@ -182,11 +182,11 @@ class Verdict:
     is_unknown: bool = False
     is_led: bool = False
     cause: Cause = Cause.OTHER
-    leader_trouble: str = ""
+    leader_problem: str = ""
 
     @property
     def is_available(self) -> bool:
-        return not self.trouble
+        return not self.problem
 
     @property
     def owner(self) -> str:
@@ -246,18 +246,18 @@ def judge(
     )
     replicas = _replicas(members, statuses, unreachable, source, bool(leader), broken)
     voters = [each for each in replicas if each.is_voter]
-    trouble = (
-        _trouble_with_leader(leader, statuses[leader], voters, disks)
+    problem = (
+        _problem_with_leader(leader, statuses[leader], voters, disks)
         if leader
-        else _trouble_without_leader(running, voters, unreachable, connected)
+        else _problem_without_leader(running, voters, unreachable, connected)
     )
     is_stuck = (
-        not trouble.text
+        not problem.text
         and bool(leader)
         and (statuses[leader].is_stuck or _waits_for_snapshot(voters))
     )
     if is_stuck:
-        trouble = _stuck_commit(leader, statuses[leader], voters)
+        problem = _stuck_commit(leader, statuses[leader], voters)
     holders = {each.member for each in voters}
     unlinked = {each.member: each for each in faults if holders.intersection(each.others)}
     problems = (
@@ -269,17 +269,17 @@ def judge(
         partition=partition,
         members=members,
         group=source.group if source else 0,
-        trouble=trouble.text,
-        leader=leader or ("" if trouble.text else _followed(running)),
+        problem=problem.text,
+        leader=leader or ("" if problem.text else _followed(running)),
         term=max((each.term for each in statuses.values()), default=0),
         commit=source.commit if source else 0,
         voters=len(voters),
         key_count=source.key_count if source else 0,
         replicas=replicas,
-        replica_problems=() if trouble.text else (*filter(None, problems), *missing),
+        replica_problems=() if problem.text else (*filter(None, problems), *missing),
         is_stuck=is_stuck,
-        cause=trouble.cause,
-        leader_trouble=trouble.leader_trouble,
+        cause=problem.cause,
+        leader_problem=problem.leader_problem,
     )
 
 
@@ -292,7 +292,7 @@ def judge_in_memory(
     return Verdict(
         partition,
         members,
-        trouble=f"{owner}, which has the only replica, cannot be reached ({why})" if why else "",
+        problem=f"{owner}, which has the only replica, cannot be reached ({why})" if why else "",
         leader="" if why else owner,
         voters=1,
         replicas=(ReplicaHealth(owner, 0, is_voter=True, status=None, absent=why),),
@@ -310,8 +310,8 @@ def unless_out_of_reach(verdict: Verdict, out_of_reach: Collection[str]) -> Verd
     )
     if verdict.is_available or verdict.is_stuck or not unseen or may_work < verdict.needed:
         return verdict
-    trouble = f"{names(unseen)} cannot be reached from here, but from other members"
-    return replace(verdict, trouble=trouble, is_unknown=True)
+    problem = f"{names(unseen)} cannot be reached from here, but from other members"
+    return replace(verdict, problem=problem, is_unknown=True)
 
 
 def unless_leaderless(verdict: Verdict, unheard_by: Mapping[str, Collection[str]]) -> Verdict:
@@ -425,13 +425,13 @@ def _as_its_leader_sees(
 # -- the reasons ------------------------------------------------------------------------------
 
 
-def _of_leader(clause: str) -> _Trouble:
-    return _Trouble(f"its leader {clause}", leader_trouble=clause)
+def _of_leader(clause: str) -> _Problem:
+    return _Problem(f"its leader {clause}", leader_problem=clause)
 
 
-def _trouble_with_leader(
+def _problem_with_leader(
     leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth], disks: Mapping[str, str]
-) -> _Trouble:
+) -> _Problem:
     absent = [each for each in voters if each.absent]
     if len(voters) - len(absent) < majority(len(voters)):
         return _of_leader(f"{leader} gets no answer from {_without_majority(voters, absent)}")
@@ -439,12 +439,12 @@ def _trouble_with_leader(
         return _of_leader(f"{leader} cannot write: {disks[leader]}")
     full = [each.member for each in voters if each.member in disks and not each.absent]
     if len(voters) - len(absent) - len(full) < majority(len(voters)):
-        return _Trouble(f"no majority can write: {names(full)}: {disks[full[0]]}")
+        return _Problem(f"no majority can write: {names(full)}: {disks[full[0]]}")
     if status.is_replaying:
         return _of_leader(f"{leader} {REPLAYS_MISSED}")
     if not (status.has_confirmed or status.is_stuck or _waits_for_snapshot(voters)):
         return _of_leader(f"{leader} has not confirmed its term yet")
-    return _Trouble()
+    return _Problem()
 
 
 def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
@@ -453,10 +453,10 @@ def _waits_for_snapshot(voters: Sequence[ReplicaHealth]) -> bool:
     return sum(not (each and each.needs_snapshot) for each in present) < majority(len(voters))
 
 
-def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> _Trouble:
+def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHealth]) -> _Problem:
     if status.is_congested:
         text = f"its commit index is stuck: its leader {leader} {CONGESTED}"
-        return _Trouble(text, Cause.CONGESTED)
+        return _Problem(text, Cause.CONGESTED)
     causes = [f"{each.member} {each.catch_up_state}" for each in voters if each.catch_up_state]
     late = [
         each.member for each in voters if each.lag != 0 and not (each.absent or each.catch_up_state)
@@ -467,27 +467,27 @@ def _stuck_commit(leader: str, status: ReplicaStatus, voters: Sequence[ReplicaHe
         stores = "store" if len(late) > 1 else "stores"
         entries = "new entries" if late in ([], [leader]) else f"new entries from {leader}"
         causes.append(f"{names(late or [leader])} {stores} no {entries} ({STALL_CAUSES})")
-    return _Trouble(f"its commit index is stuck: {'; '.join(causes)}", cause)
+    return _Problem(f"its commit index is stuck: {'; '.join(causes)}", cause)
 
 
-def _trouble_without_leader(
+def _problem_without_leader(
     statuses: Mapping[str, ReplicaStatus],
     voters: Sequence[ReplicaHealth],
     unreachable: Mapping[str, str],
     connected: Collection[str],
-) -> _Trouble:
+) -> _Problem:
     """Empty if the leader did not answer, but all other replicas follow it."""
     absent = [each for each in voters if each.absent]
     if len(voters) - len(absent) < majority(len(voters)):
-        return _Trouble(f"cannot use {_without_majority(voters, absent)}")
+        return _Problem(f"cannot use {_without_majority(voters, absent)}")
     followed = _followed(statuses)
     if followed in connected and all(each.leader for each in statuses.values()):
-        return _Trouble()
+        return _Problem()
     if followed in unreachable:
         return _of_leader(f"{followed} cannot be reached ({unreachable[followed]})")
     if any(each.role in (Role.CANDIDATE, Role.PRE_CANDIDATE) for each in statuses.values()):
-        return _Trouble("no leader: an election is under way")
-    return _Trouble("no leader: an election is due")
+        return _Problem("no leader: an election is under way")
+    return _Problem("no leader: an election is due")
 
 
 def _without_majority(voters: Sequence[ReplicaHealth], absent: Sequence[ReplicaHealth]) -> str:
@@ -620,12 +620,12 @@ def _absence(
 # -- many partitions --------------------------------------------------------------------------
 
 
-def by_trouble(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
+def by_problem(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
     """The unavailable partitions, by the reason."""
     found: dict[str, list[int]] = {}
     for verdict in verdicts:
-        if verdict.trouble and verdict.partition is not None:
-            found.setdefault(verdict.trouble, []).append(verdict.partition)
+        if verdict.problem and verdict.partition is not None:
+            found.setdefault(verdict.problem, []).append(verdict.partition)
     return found
 
 

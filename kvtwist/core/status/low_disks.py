@@ -34,8 +34,8 @@ def blame_low_disks(verdict: Verdict, low: Mapping[str, tuple[int, int]]) -> Ver
     if verdict.is_stuck:
         late = [each.member for each in verdict.replicas if each.lag != 0 and not each.absent]
         if causes := [f"{name} {LACKS_ENTRIES}" for name in late if name in low]:
-            trouble = f"its commit index is stuck: {'; '.join(causes)}"
-            return replace(verdict, trouble=trouble, cause=Cause.OTHER)
+            problem = f"its commit index is stuck: {'; '.join(causes)}"
+            return replace(verdict, problem=problem, cause=Cause.OTHER)
     problems = (
         replace(each, why=LACKS_ENTRIES, cause=Cause.OTHER)
         if each.member in low

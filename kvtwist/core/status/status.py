@@ -33,8 +33,8 @@ from kvtwist.core.status.health import (
     Cause,
     ReplicaHealth,
     Verdict,
+    by_problem,
     by_replica_problem,
-    by_trouble,
     judge,
     judge_in_memory,
     late_followers,
@@ -385,9 +385,9 @@ class ClusterStatus:
         if alarm := self.alarm():
             return alarm
         if engine and not self.silent():
-            trouble = next(iter(self.disks().values()), "")
+            problem = next(iter(self.disks().values()), "")
             warning = next((each["trouble"] or "" for each in self.by_name().values()), "")
-            summary = summarize_gateway(engine, trouble, slowest_seconds, warning)
+            summary = summarize_gateway(engine, problem, slowest_seconds, warning)
             return with_overload(summary, self.overloaded())
         states = states or self.states()
         faults = self._unexplained_faults(verdicts)
@@ -529,7 +529,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         "led_by_owner": sum(each.is_led_by_owner for each in verdicts),
         "unavailable": [
             {"why": why, "partitions": partitions}
-            for why, partitions in by_trouble(verdicts).items()
+            for why, partitions in by_problem(verdicts).items()
         ],
         "short": [
             {
@@ -591,7 +591,7 @@ def partition_object(verdict: Verdict) -> dict[str, Any]:
         "partition": verdict.partition,
         "group": verdict.group or None,
         "available": verdict.is_available,
-        "why": verdict.trouble or None,
+        "why": verdict.problem or None,
         "owner": verdict.owner,
         "leader": verdict.leader or None,
         "term": verdict.term,

@@ -30,7 +30,7 @@ Message: TypeAlias = dict[str, Any]
 """A JSON object. ``t`` is its time in seconds."""
 
 STARTING_SECONDS = 10.0
-"""So long after its start, a node that is declared dead or lacks a link has another trouble."""
+"""So long after its start, a node that is declared dead or lacks a link has another problem."""
 INDEX_SECONDS: Final = 0.95
 """Under load the indexes of all partitions change all the time. A partition in which nothing else
 has changed is sent once in so many seconds. So are the details of the nodes."""
@@ -219,10 +219,10 @@ def _without_deaf_leader(verdict: Verdict, cuts: Collection[tuple[str, str]]) ->
         for each in verdict.replicas
         if each.is_voter and (min(leader, each.member), max(leader, each.member)) not in cuts
     ]
-    if verdict.trouble or len(reached) >= verdict.needed:
+    if verdict.problem or len(reached) >= verdict.needed:
         return verdict
-    trouble = f"its leader {leader} does not reach a majority of the replicas"
-    return replace(verdict, trouble=trouble, replica_problems=())
+    problem = f"its leader {leader} does not reach a majority of the replicas"
+    return replace(verdict, problem=problem, replica_problems=())
 
 
 def _rates_row(rates: Rates) -> dict[str, float | None]:
@@ -345,8 +345,8 @@ class Changes:
         for name, (leader, term, commit, _, copies) in self._partitions.items():
             if leader == member:
                 left = [[who, last, "away" if who == member else how] for who, last, how in copies]
-                trouble = f"its leader {member} is silent"
-                self._partitions[name] = changed[name] = ["", term, commit, trouble, left]
+                problem = f"its leader {member} is silent"
+                self._partitions[name] = changed[name] = ["", term, commit, problem, left]
         if not changed:
             return None
         return {
@@ -409,13 +409,13 @@ def timeline_message(at_seconds: float, items: Iterable[TimelineItem]) -> Messag
 
 
 def partition_row(verdict: Verdict) -> list[Any]:
-    """Leader, term, commit index, trouble, and for each copy its member, last entry and state."""
+    """Leader, term, commit index, problem, and for each copy its member, last entry and state."""
     copies = [
         [each.member, each.status.last if each.status else 0, _state_of_copy(each)]
         for each in verdict.replicas
     ]
-    leader = "" if verdict.trouble else verdict.leader
-    return [leader, verdict.term, verdict.commit, verdict.trouble, copies]
+    leader = "" if verdict.problem else verdict.leader
+    return [leader, verdict.term, verdict.commit, verdict.problem, copies]
 
 
 def _state_of_copy(replica: ReplicaHealth) -> str:
@@ -427,8 +427,8 @@ def _state_of_copy(replica: ReplicaHealth) -> str:
 
 
 def _without_indexes(row: Sequence[Any]) -> list[Any]:
-    leader, term, _, trouble, copies = row
-    return [leader, term, trouble, [(member, state) for member, _, state in copies]]
+    leader, term, _, problem, copies = row
+    return [leader, term, problem, [(member, state) for member, _, state in copies]]
 
 
 def _parts(view: ClusterView) -> Message:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvtwist.core.text import quoted
 from kvtwist.core.timeline.episodes import Episode
-from kvtwist.core.timeline.troubles import REASON_CHARACTERS_MAX
+from kvtwist.core.timeline.problems import REASON_CHARACTERS_MAX
 
 
 class SecurityEpisode(Episode):

@@ -13,8 +13,7 @@ from kvtwist.core.timeline.episodes import Episodes, TimelineItem
 from kvtwist.core.timeline.layouts import Layouts
 from kvtwist.core.timeline.leaders import Leaders
 from kvtwist.core.timeline.moves import Memberships
-from kvtwist.core.timeline.silences import Silences
-from kvtwist.core.timeline.troubles import (
+from kvtwist.core.timeline.problems import (
     Bootstrap,
     Copies,
     CpuShareChange,
@@ -31,6 +30,7 @@ from kvtwist.core.timeline.troubles import (
     ReplicaStops,
     Stopping,
 )
+from kvtwist.core.timeline.silences import Silences
 
 
 class EventTimeline:

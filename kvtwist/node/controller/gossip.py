@@ -97,7 +97,7 @@ class MapGossip:
         self._cluster = cluster
         self._peers = peers
         self._follow = follow
-        self._logged_trouble = ""
+        self._logged_problem = ""
         self._encoded: tuple[Topology, bytes] | None = None
         self._is_fetching = False
 
@@ -236,10 +236,10 @@ class MapGossip:
     def _not_fetched(self, failure: Failure) -> None:
         """Keep the present map. A map that one member has damaged must not stop the others."""
         if isinstance(failure.value, ConfigurationError):
-            trouble = str(failure.value)
-            if trouble != self._logged_trouble:  # the next attempt comes in a second
-                self._logged_trouble = trouble
-                _log.error("this node keeps its map of the cluster: {why}", why=trouble)
+            problem = str(failure.value)
+            if problem != self._logged_problem:  # the next attempt comes in a second
+                self._logged_problem = problem
+                _log.error("this node keeps its map of the cluster: {why}", why=problem)
         elif not isinstance(failure.value, KvtwistError):
             _log.failure("a bug in the gossip", failure)
 

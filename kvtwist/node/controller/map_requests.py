@@ -71,7 +71,7 @@ class MapRequests:
         If the disk of this node is full, its map may be old and lack the controller. Then the
         member that has named the controller passes the request on.
         """
-        trouble: KvtwistError = Unavailable("the time is up")
+        problem: KvtwistError = Unavailable("the time is up")
         may_be_done = False
         names = [self._cluster.me.name]
         guides: set[str] = set()
@@ -89,7 +89,7 @@ class MapRequests:
                     raise OutcomeUnknown(why) from error
                 raise
             except NotLeader as error:
-                trouble = error
+                problem = error
                 if error.leader:
                     known = {member.name for member in self._cluster.founded().members}
                     if error.leader not in known:
@@ -97,11 +97,11 @@ class MapRequests:
                     following = error.leader if error.leader in known else name
                     names = [following, *(each for each in names if each != following)]
             except (NotDone, OutcomeUnknown) as error:
-                trouble = error
+                problem = error
                 may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
         kind = OutcomeUnknown if may_be_done else Unavailable
         raise kind(
-            f"no member has changed the map of the cluster in time: {trouble}. A change needs a "
+            f"no member has changed the map of the cluster in time: {problem}. A change needs a "
             "majority of the meta group, and kvcli status shows which members are missing"
         )
 

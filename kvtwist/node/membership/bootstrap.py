@@ -138,7 +138,7 @@ class Bootstrap:
 
     def _ask(self, link: Link) -> None:
         if link.connection is None:
-            self._rules.note_unreachable(link.address, link.trouble)
+            self._rules.note_unreachable(link.address, link.problem)
         elif link.address not in self._asking:
             self._asking.add(link.address)
             answer = link.call(GetBootstrapState, {}, ANSWER_TIMEOUT_SECONDS)

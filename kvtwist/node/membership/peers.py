@@ -124,7 +124,7 @@ class Peers:
         if link is None:
             why = "no member is there any more"
         elif link.handshake is None:
-            why = link.trouble or "connection lost"
+            why = link.problem or "connection lost"
         elif leads_to(link, member.name):
             return link
         else:
@@ -153,7 +153,7 @@ class Peers:
     def unreachable(self) -> list[str]:
         """The known peers without a connection: address and reason, for people."""
         return [
-            f"{link.address} ({link.trouble})"
+            f"{link.address} ({link.problem})"
             for link in self.control()
             if link.connection is None and link.address in self._known
         ]

@@ -57,7 +57,7 @@ _COUNTED: Final = (
 class NodeMetrics:
     """Puts the numbers of a node together.
 
-    :param trouble: says why the node is not ready; empty if it is.
+    :param problem: says why the node is not ready; empty if it is.
     :param started_ms: when the node was started, by the wall clock.
     :param durable: ``None`` for a node without a disk.
     """
@@ -74,7 +74,7 @@ class NodeMetrics:
         events: NodeEvents,
         stats: Callable[[], PartitionStats],
         eviction: Callable[[], EvictionStats | NoBound | None],
-        trouble: Callable[[], str],
+        problem: Callable[[], str],
         started_ms: int,
         wall_seconds: Callable[[], float],
         tls: Tls | None,
@@ -88,7 +88,7 @@ class NodeMetrics:
         self._server = server
         self._stats = stats
         self._eviction = eviction
-        self._trouble = trouble
+        self._problem = problem
         self._started_ms = started_ms
         self._wall_seconds = wall_seconds
         self._tls = tls
@@ -125,7 +125,7 @@ class NodeMetrics:
             {(__version__, "yes" if is_compiled() else "no"): 1},
             ("version", "compiled"),
         )
-        ready = not self._trouble()
+        ready = not self._problem()
         yield gauge("kvtwist_ready", "1 if the node is ready, as in /health/ready.", int(ready))
         meaning = "1 if the node has an old copy of its data directory, and is not rebuilt yet."
         yield gauge("kvtwist_rolled_back", meaning, int(bool(self._cluster.rolled_back)))

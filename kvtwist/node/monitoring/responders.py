@@ -32,7 +32,7 @@ class Reports(NamedTuple):
     :ivar status: more fields of `Status`, with ``key_count``.
     :ivar stats: for the metrics.
     :ivar describe: the status of at most so many replicas, from a group on.
-    :ivar trouble: why the node should get no requests, although the cluster is founded; or empty.
+    :ivar problem: why the node should get no requests, although the cluster is founded; or empty.
     :ivar suspects: the members that clients should ask last.
     :ivar sync_ms: of the disks that writes wait for; 0 if they are fast.
     :ivar syncs: the counts of the histogram of its own syncs.
@@ -45,7 +45,7 @@ class Reports(NamedTuple):
     status: Callable[[], Arguments]
     stats: Callable[[], PartitionStats]
     describe: Callable[[int, int], StatusPage] = lambda first, count: StatusPage([], 0)
-    trouble: Callable[[], str] = lambda: ""
+    problem: Callable[[], str] = lambda: ""
     suspects: Callable[[], list[str]] = list
     sync_ms: Callable[[], int] = int
     syncs: Callable[[], list[int] | None] = lambda: None
@@ -58,7 +58,7 @@ class Reports(NamedTuple):
 class StatusResponders:
     """The responder of these commands.
 
-    :param trouble: says why the node is not ready; empty if it is.
+    :param problem: says why the node is not ready; empty if it is.
     :param security_notice: says what is insecure about this node, if anything is.
     """
 
@@ -72,7 +72,7 @@ class StatusResponders:
         tallies: Tallies,
         events: NodeEvents,
         reports: Reports,
-        trouble: Callable[[], str],
+        problem: Callable[[], str],
         uptime_ms: Callable[[], int],
         wall_seconds: Callable[[], float],
         security_notice: Callable[[], str],
@@ -86,7 +86,7 @@ class StatusResponders:
         self._tallies = tallies
         self._events = events
         self._reports = reports
-        self._trouble = trouble
+        self._problem = problem
         self._uptime_ms = uptime_ms
         self._wall_seconds = wall_seconds
         self._security_notice = security_notice
@@ -141,7 +141,7 @@ class StatusResponders:
             "cluster_version_supported": support.version,
             "cluster_version_max": support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
-            "not_ready": self._trouble() or None,
+            "not_ready": self._problem() or None,
             "is_overloaded": self._events.is_overloaded or None,
             "is_disk_overloaded": self._events.is_disk_overloaded or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,

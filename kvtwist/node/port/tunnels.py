@@ -88,7 +88,7 @@ class Tunnels:
             raise Refused(f"{self._cluster.me.name} knows no member {shown(name)}")
         link = next((each for each in self._peers.control() if each.address == address), None)
         if link is None or not leads_to(link, name):
-            raise self._unreachable(name, (link and link.trouble) or "another node is there")
+            raise self._unreachable(name, (link and link.problem) or "another node is there")
         if name in self._events.silent_members:
             raise self._unreachable(name, "it is silent")
         return link.resolved

@@ -144,7 +144,7 @@ class RaftPartitions:
             )
         else:
             if self._store.condition is not _OPEN:
-                raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
+                raise DiskFull(f"{self._name} cannot write: {self._store.problem}")
             entry = request.entry(replica.stamp_ms(), replica.log.generation)
             if isinstance(entry, BulkWrite) and self._store.read_load.is_saturated:
                 raise Overloaded("a saturated disk must read the records of single writes in turns")
@@ -186,7 +186,7 @@ class RaftPartitions:
         if replica.log.stop_reason or replica.raft.term != term or not is_leader:
             error = NotLeader(f"{self._name} no longer leads partition {replica.number}")
         elif self._store.condition is not _OPEN:
-            error = DiskFull(f"{self._name} cannot write: {self._store.trouble}")
+            error = DiskFull(f"{self._name} cannot write: {self._store.problem}")
         else:
             entry = request.entry(replica.stamp_ms(), replica.log.generation)
             if isinstance(entry, JointCommit):
@@ -206,7 +206,7 @@ class RaftPartitions:
         """Propose a command of this node's own. It raises as `submit` does."""
         replica = self.leading_replica(number)
         if self._store.condition is not _OPEN:
-            raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
+            raise DiskFull(f"{self._name} cannot write: {self._store.problem}")
         return replica.propose(make_command)
 
     def leading_replica(self, number: int, or_voter: bool = False) -> Partition:
@@ -221,7 +221,7 @@ class RaftPartitions:
             if not self._transport.has_tried_all:  # a member may know that this is an old copy
                 raise NotLeader(f"{self._name} is starting")
             if self._clones.undecided:  # the only voter of a group needs no message
-                raise NotLeader(self._clones.trouble())
+                raise NotLeader(self._clones.problem())
             return replica
         group = self._host.topology.row_of(number).id
         if group in self.replicas.stopped() or not self.replicas.all():
@@ -245,7 +245,7 @@ class RaftPartitions:
 
     def _open_reader(self, replica: Partition, is_confirmed: bool) -> Deferred[PartitionReader]:
         if self._store.condition is not _OPEN:
-            raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
+            raise DiskFull(f"{self._name} cannot be backed up: {self._store.problem}")
         # Before the wait: the view can lack a renewal that is answered during it.
         term, now_ms = replica.raft.term, replica.stamp_ms() if replica.leads else 0
         saved = replica.when_saved() if is_confirmed else replica.log.applied_is_saved()

@@ -78,7 +78,7 @@ class Readiness:
         for id, replica in host.replicas.all().items():
             if replica.is_replaying and self._is_voter(host.groups[id]):
                 return "it replays the writes that it has missed"
-        return host.trouble()
+        return host.problem()
 
     def _is_voter(self, row: Group) -> bool:
         return any(each.member == self._name and each.role != NEW for each in row.replicas)

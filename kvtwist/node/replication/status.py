@@ -57,8 +57,8 @@ def status_page(
 def node_status(partitions: Collection[Partition], store: Store) -> NodeStatus:
     """Describe the node that holds *partitions*."""
     leads = sum(each.leads for each in partitions)
-    trouble = "" if store.condition is StoreCondition.OPEN else store.trouble
-    return NodeStatus(leads, len(partitions), store.condition.value, trouble)
+    problem = "" if store.condition is StoreCondition.OPEN else store.problem
+    return NodeStatus(leads, len(partitions), store.condition.value, problem)
 
 
 def partition_stats(

@@ -123,7 +123,7 @@ class _SharedWatch:
         self._polling: Deferred[Polled] | None = None
         self._timer: Any = None
         self._is_over = False
-        self._trouble: Polled | Failure | None = None
+        self._problem: Polled | Failure | None = None
 
     async def wait(
         self, cursor: int, changes: list[Change], reached: int, may_wait: bool
@@ -142,9 +142,9 @@ class _SharedWatch:
                 await waiting
             except CancelledError:
                 self._leave(waiting)
-        if isinstance(self._trouble, Failure):
-            self._trouble.raiseException()
-        return self._trouble or Polled(line.unsettled(), line.reached)
+        if isinstance(self._problem, Failure):
+            self._problem.raiseException()
+        return self._problem or Polled(line.unsettled(), line.reached)
 
     def _leave(self, waiting: Deferred[None]) -> None:
         self.line.waiters.pop(waiting, None)
@@ -184,11 +184,11 @@ class _SharedWatch:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def _end(self, trouble: Polled | Failure | None = None) -> None:
+    def _end(self, problem: Polled | Failure | None = None) -> None:
         """Answer all that still wait."""
         if self._is_over:
             return
-        self._is_over, self._trouble = True, trouble
+        self._is_over, self._problem = True, problem
         del self._turns.shared[self._prefix, self._number]
         self._stop_timer()
         if self._polling is not None:

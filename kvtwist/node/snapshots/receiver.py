@@ -188,7 +188,7 @@ class SnapshotReceiver:
     def _check_room(self, target: SnapshotTarget, message: InstallSnapshot) -> None:
         """End an earlier transfer for the same group. Refuse the new one if there are too many."""
         if self._store.condition is not StoreCondition.OPEN:
-            raise DiskFull(f"no snapshot can be taken: {self._store.trouble}")
+            raise DiskFull(f"no snapshot can be taken: {self._store.problem}")
         if self._is_removing_orphans or target.is_installing:
             raise Unavailable(f"group {target.group} cannot take a snapshot just now")
         for transfer in list(self._open.values()):

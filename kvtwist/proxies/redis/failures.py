@@ -18,7 +18,7 @@ _log = Logger(namespace="kvtwist.redis")
 
 
 def error_of(failure: Failure, warn: Callable[[str], None]) -> Error:
-    """:param warn: is told of trouble with the cluster."""
+    """:param warn: is told of a problem with the cluster."""
     error = failure.value
     match error:
         case Error():

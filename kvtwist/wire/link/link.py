@@ -1,7 +1,7 @@
 """A connection to one address that this end opens, watches, and opens again when it is lost.
 
 A node has two links to each peer, and a client has one to each node that it uses. A link never
-gives up. `Link.trouble` says, for people, why there is no connection now.
+gives up. `Link.problem` says, for people, why there is no connection now.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Link:
     :param schedule: decides when to ping.
 
     :ivar connection: the connection, from the end of its handshake until it is lost.
-    :ivar trouble: why there is no connection, in a few words; empty if there is one.
+    :ivar problem: why there is no connection, in a few words; empty if there is one.
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar refusal_reason: the `HelloRefused.reason` that has ended the last attempt, also in TLS.
     :ivar round_trips: the seconds of the last few pings, also of earlier connections.
@@ -148,7 +148,7 @@ class Link:
     ) -> None:
         self.address = address
         self.connection: Connection | None = None
-        self.trouble = "not tried yet"
+        self.problem = "not tried yet"
         self.refused: HelloRefused | None = None
         self.refusal_reason = ""
         report = None if on_silence is None else partial(on_silence, self)
@@ -227,12 +227,12 @@ class Link:
         return Address(self.connection.transport.getPeer().host, self.address.port)
 
     def on_change(self, notify: Callable[[Link], None]) -> None:
-        """Call *notify* whenever `connection` or `trouble` has changed."""
+        """Call *notify* whenever `connection` or `problem` has changed."""
         self._listeners.append(notify)
 
     def start(self) -> None:
         """Start to connect."""
-        self.trouble = "no answer yet"
+        self.problem = "no answer yet"
         self._redialer.start()
 
     def stop(self) -> Deferred[None]:
@@ -315,7 +315,7 @@ class Link:
             self.connection.calls_in_flight.recall(call, error)
 
     def _not_sent(self) -> NotSent:
-        why = self.trouble or "connection lost"
+        why = self.problem or "connection lost"
         kind = Unresolved if self.is_resolving else NotSent
         return kind(f"{self.address} cannot be reached: {why}", without_address=why)
 
@@ -407,7 +407,7 @@ class Link:
     def _handshake_failed(
         self, failure: Failure, connection: Connection, ends: list[Failure | None]
     ) -> None:
-        """Choose the `trouble` that explains a failed handshake, report it, and close the
+        """Choose the `problem` that explains a failed handshake, report it, and close the
         connection.
 
         The first that applies is chosen: a refusal by TLS, a peer that hung up without a byte, a
@@ -421,23 +421,23 @@ class Link:
         self.is_turned_away = isinstance(error, Overloaded)
         # `NoAnswer` is also the error of a lost connection. Only an open one means a timeout.
         self.is_mute = isinstance(error, NoAnswer) and bool(connection.connected)
-        trouble, cause = _describe(failure), error
+        problem, cause = _describe(failure), error
         if refusals := [end for end in ends if end and end.check(HelloRefused)]:
             # TLS 1.3 refuses a client after the TLS handshake, so `Hello` sees only a lost
             # connection. The reason for that loss says more.
-            trouble, cause = _describe(refusals[0]), refusals[0].value
+            problem, cause = _describe(refusals[0]), refusals[0].value
         # The peer has closed the connection, not this end, and has sent no reason.
         elif not (connection.connected or connection.reads or connection.drop_reason):
-            trouble = _HUNG_UP
-        elif trouble.endswith("expected_identity is missing"):
-            trouble = str(upgrade_refusal("it", "0.0", is_node=True))
+            problem = _HUNG_UP
+        elif problem.endswith("expected_identity is missing"):
+            problem = str(upgrade_refusal("it", "0.0", is_node=True))
         # Whatever the peer or the network does leads to a `KvtwistError`.
         if not isinstance(error, KvtwistError):
             _log.failure(
                 "a bug: the handshake with {address} failed", failure, address=self.address
             )
         self._changed(
-            None, trouble, error if isinstance(error, HelloRefused) else None, cause=cause
+            None, problem, error if isinstance(error, HelloRefused) else None, cause=cause
         )
         connection.abort()
 
@@ -522,7 +522,7 @@ class Link:
     def _changed(
         self,
         connection: Connection | None,
-        trouble: str,
+        problem: str,
         refused: HelloRefused | None = None,
         is_resolving: bool = False,
         cause: BaseException | None = None,
@@ -530,7 +530,7 @@ class Link:
         self.is_resolving = is_resolving
         self.connection = connection
         self.silence.watch(connection)
-        self.trouble = trouble
+        self.problem = problem
         self.refused = refused
         self.refusal_reason = cause.reason if isinstance(cause, HelloRefused) else ""
         self.is_first_attempt = False

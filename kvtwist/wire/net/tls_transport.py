@@ -62,7 +62,7 @@ class TlsTransport(Protocol):
         self._on_made = on_made
         self._on_failed = on_failed
         self._protocol: Any = None
-        self._trouble: HelloRefused | None = None
+        self._problem: HelloRefused | None = None
         self._is_closing = self.has_heard = False
 
     # -- the protocol of a TCP transport --------------------------------------------------------
@@ -73,7 +73,7 @@ class TlsTransport(Protocol):
         self._continue_handshake()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._trouble is not None:
+        if self._problem is not None:
             return
         self._arrived.write(data)
         if self._protocol is None:
@@ -90,11 +90,11 @@ class TlsTransport(Protocol):
             self._protocol.dataReceived(arrived)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        trouble = self._trouble
+        problem = self._problem
         if self._protocol is None:
-            self._on_failed(trouble)
+            self._on_failed(problem)
         else:
-            self._protocol.connectionLost(reason if trouble is None else Failure(trouble))
+            self._protocol.connectionLost(reason if problem is None else Failure(problem))
 
     def _continue_handshake(self) -> None:
         try:
@@ -151,7 +151,7 @@ class TlsTransport(Protocol):
 
     def hang_up(self, error: HelloRefused) -> None:
         """Close the connection because of *error*."""
-        self._trouble = error
+        self._problem = error
         self.transport.unregisterProducer()  # otherwise TCP would wait for it
         self.transport.loseConnection()
 
@@ -168,7 +168,7 @@ class TlsTransport(Protocol):
 
     def encrypt(self, data: bytes) -> bytes:
         """The records for *data*. Send them before any others."""
-        if self._is_closing or self._trouble is not None or not data:
+        if self._is_closing or self._problem is not None or not data:
             return b""
         self._tls.write(data)
         return self._records.read()

@@ -154,5 +154,5 @@ class Campaign:
             evidence.bodies.append((envelope["headers"]["id"], json.loads(envelope["body"])[0][0]))
         evidence.runs = self._site.labels("ended")
         self._cluster.look()
-        evidence.problems += self._cluster.ended_unasked + self._cluster.troubles()
+        evidence.problems += self._cluster.ended_unasked + self._cluster.problems()
         return evidence

@@ -17,7 +17,7 @@ from tests.simulation.recipes.notes import Notes
 from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan
 from tests.simulation.recipes.scenario import Mend, Scenario
 
-_TROUBLE = {"node": r"Traceback|Unhandled|#critical|#error", "program": r"\S"}
+_PROBLEM = {"node": r"Traceback|Unhandled|#critical|#error", "program": r"\S"}
 
 
 class Campaign(Scenario):
@@ -106,7 +106,7 @@ class Campaign(Scenario):
         process = self._running.pop((kind, number))
         status = process.status
         process.kill()
-        if status not in statuses or re.search(_TROUBLE[kind], process.output):
+        if status not in statuses or re.search(_PROBLEM[kind], process.output):
             self.note("error", f"{kind} {number}", f"exit status {status}\n{process.output}")
 
     def _start(self, kind: str, number: int) -> None:

@@ -33,7 +33,7 @@ class RealProgram(Program):
         super().__init__(kv, plan, number, name)
         self._notes = os.open(f"{name}.notes", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         globalLogPublisher.addObserver(self._hear)
-        logging.getLogger("kvtwist").addFilter(self._is_trouble)
+        logging.getLogger("kvtwist").addFilter(self._is_problem)
         note_claims(Patch(), lambda _: self)
         wall_seconds = time.time
         time.time = lambda: wall_seconds() + self.wall_error_seconds
@@ -57,7 +57,7 @@ class RealProgram(Program):
         self.note("exit", self.name)
         os._exit(0)
 
-    def _is_trouble(self, record: logging.LogRecord) -> bool:
+    def _is_problem(self, record: logging.LogRecord) -> bool:
         error = record.exc_info[1] if record.exc_info else None
         return record.levelno >= logging.ERROR and not is_expected(record.getMessage(), error)
 

@@ -165,9 +165,9 @@ class TallyTests(SynchronousTestCase):
         for at in range(1000):
             tally.failed(Unavailable(f"number\n {at}"))
             tally.failed(TooLarge(f"large {at}"))
-        troubles = {name: (one.count, one.first) for name, one in tally.troubles.items()}
+        problems = {name: (one.count, one.first) for name, one in tally.problems.items()}
         expected = {"Unavailable": (1000, "number 0"), "TooLarge": (1000, "large 0")}
-        self.assertEqual(troubles, expected)
+        self.assertEqual(problems, expected)
 
     def test_abandoned(self) -> None:
         """A put that is in flight at the end counts as unknown."""
@@ -426,7 +426,7 @@ class LoadTests(ClusterTestCase):
         self.assertNotEqual(asked[0], asked[2])
 
 
-class TroubleTests(ClusterTestCase):
+class ProblemTests(ClusterTestCase):
     """Load on clusters that fail."""
 
     def test_crashed_before(self) -> None:

@@ -73,7 +73,7 @@ class RevocationCase(BackupCase, SecureCase):
         return True
 
     def fill_disk(self, number):
-        self.cluster.disks[number].trouble = full()
+        self.cluster.disks[number].problem = full()
         self.put("fills", "it")
         self.cluster.run(2)
 
@@ -95,7 +95,7 @@ class EnforcementTests(RevocationCase):
         self.assertFalse(any(self.accepts(3, each) for each in certs))
         for number in (1, 2, 3):
             self.cluster.crash(number)
-        self.cluster.disks[3].trouble = None
+        self.cluster.disks[3].problem = None
         self.assertEqual(self.cluster.start_node(3).cluster.saved.revoked, ())
         self.assertFalse(any(self.accepts(3, each) for each in certs))
         self.assertTrue(self.accepts(3, self.web))

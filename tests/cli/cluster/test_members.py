@@ -79,7 +79,7 @@ class ListTests(MembersTestCase):
         """A member with a full disk does not learn of a new node-3. Its word that node-3 is dead
         does not count."""
         self.join(4)
-        self.cluster.disks[4].trouble = DiskFull("the disk is full")
+        self.cluster.disks[4].problem = DiskFull("the disk is full")
         self.cluster.crash(3)
         self.cluster.run(10.0)
         self.join(3, replace=True)

@@ -61,7 +61,7 @@ class StatusTests(ReplicatedTestCase):
     """``kvcli status``."""
 
     def test_a_narrow_terminal(self) -> None:
-        """Each member has one row, and its troubles follow the table."""
+        """Each member has one row, and its problems follow the table."""
         self.cluster.crash(3)
         self.cluster.run(30.0)
         for columns, last in ((80, "UP"), (60, "DISK")):
@@ -235,7 +235,7 @@ class StatusTests(ReplicatedTestCase):
     def test_full_disk(self) -> None:
         """S2: a full disk is shown as the reason."""
         self.put("a")
-        self.cluster.disks[3].trouble = DiskFull("the disk is full: 0 bytes are left")
+        self.cluster.disks[3].problem = DiskFull("the disk is full: 0 bytes are left")
         for at in range(20):  # writes on the full disk are unknown; then other nodes lead
             self.client.put(f"{at}", "v").addErrback(lambda failure: failure.trap(KvtwistError))
         self.cluster.run(5.0)
@@ -247,7 +247,7 @@ class StatusTests(ReplicatedTestCase):
         )
         short = "node-3 cannot write: the disk is full: 0 bytes are left"
         self.assertIn(short, "\n".join(lines))
-        self.cluster.disks[3].trouble = None
+        self.cluster.disks[3].problem = None
         self.cluster.run(15.0)
         self.assertEqual(self.problems(), [])
         self.assertEqual(self.headline[0], "Everything works.")

@@ -131,7 +131,7 @@ class StuckTests(EvidenceCase):
     def test_full_followers(self):
         """A leader with room cannot commit alone."""
         for number in (2, 3):
-            self.cluster.disks[number].trouble = DiskFull("the disk is full")
+            self.cluster.disks[number].problem = DiskFull("the disk is full")
         self.client.put(self.cluster.key_of(1), "v").addErrback(lambda _: None)
         self.cluster.run(4.0)
         said = self.said(status, PEERS, False, code=3)

@@ -285,7 +285,7 @@ class PinTests(TransferCase):
 
     def test_a_full_disk(self):
         done = self.pinned_backup()
-        self.cluster.disks[2].trouble = DiskFull("the disk is full")
+        self.cluster.disks[2].problem = DiskFull("the disk is full")
         self.put("k", "v")
         self.cluster.run(0.5)
         self.assertEqual(self.open_counts(), [1, 0, 1])

@@ -1,4 +1,4 @@
-"""A client that has trouble with all its connections at once, in both layouts."""
+"""A client that has a problem with all its connections at once, in both layouts."""
 
 from random import Random
 

@@ -120,7 +120,7 @@ class DashboardTests(ReachCase):
         self.cluster.run(2)
         numbers = [each.number for each in seen if each.node == "node-2"]
         self.assertEqual(numbers, [*range(1, max(numbers) + 1)])
-        self.assertEqual([each.name for each in source._reader.troubles], ["node-3"])
+        self.assertEqual([each.name for each in source._reader.problems], ["node-3"])
 
 
 class RevocationTests(RevocationCase):

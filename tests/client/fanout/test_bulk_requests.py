@@ -297,7 +297,7 @@ class BoxTests(BulkTestCase):
         self.assertEqual(self.most_under_way, 1)
 
 
-class TroubleTests(BulkTestCase):
+class ProblemTests(BulkTestCase):
     """An error concerns only the keys that have it."""
 
     def test_owner_down(self) -> None:

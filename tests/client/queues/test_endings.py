@@ -128,7 +128,7 @@ class WaitTests(EndingCase):
         began = self.now
         with self.assertRaises((NotDone, OutcomeUnknown)):
             async with self.kv.with_timeout(2).queue("q").take() as job:
-                self.cluster.disks[1].trouble = full()
+                self.cluster.disks[1].problem = full()
                 await job.done(Increment("sent"))
         self.assertLess(self.now - began, 4.5)
 

@@ -227,7 +227,7 @@ class WaitingForTests(SynchronousTestCase):
         """A node names the addresses that have not answered."""
         self.assertEqual(founder(2, 3).waiting_for(), ("10.0.0.1:8001", "10.0.0.3:8001"))
 
-    def test_trouble(self) -> None:
+    def test_problem(self) -> None:
         """The text says why a node cannot be reached."""
         node = founder(1, 3)
         node.note_unreachable(address_of(2), "connection refused")
@@ -235,7 +235,7 @@ class WaitingForTests(SynchronousTestCase):
             node.waiting_for(), ("10.0.0.2:8001 (connection refused)", "10.0.0.3:8001")
         )
 
-    def test_trouble_is_over(self) -> None:
+    def test_problem_is_over(self) -> None:
         """The reason disappears when the node answers."""
         one, two = founders(2)
         one.note_unreachable(address_of(2), "connection refused")
@@ -664,15 +664,15 @@ class World:
         getattr(self, name)(*numbers)
         for number, (node, record) in before.items():
             if record is not None and self.alive.get(number) is node:
-                assert node.record == record, self.trouble("an accepted record has changed")
+                assert node.record == record, self.problem("an accepted record has changed")
         self.check()
 
     def check(self) -> None:
         """There is at most one cluster, and each node without one says what it waits for."""
         records = {node.record for node in self.alive.values() if node.record is not None}
-        assert len(records) <= 1, self.trouble("two clusters were formed")
+        assert len(records) <= 1, self.problem("two clusters were formed")
         for node in self.alive.values():
-            assert bool(node.waiting_for()) == (node.record is None), self.trouble(
+            assert bool(node.waiting_for()) == (node.record is None), self.problem(
                 "the node does not say what it waits for"
             )
 
@@ -686,7 +686,7 @@ class World:
                 while self.in_flight[asker, asked]:
                     self.do("hear", asker, asked)
         records = [node.record for node in self.alive.values()]
-        assert None not in records, self.trouble("no cluster was formed")
+        assert None not in records, self.problem("no cluster was formed")
 
     def state(self) -> Hashable:
         """Everything that can influence the following steps."""
@@ -698,7 +698,7 @@ class World:
             *(tuple(sorted(part.items(), key=itemgetter(0))) for part in parts),
         )
 
-    def trouble(self, what: str) -> str:
+    def problem(self, what: str) -> str:
         """An error message with the steps that led to the error."""
         events = "\n  ".join(f"{name} {numbers}" for name, *numbers in self.history)
         held = "\n  ".join(f"{number}: {node.record}" for number, node in self.alive.items())

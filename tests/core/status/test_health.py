@@ -14,8 +14,8 @@ from kvtwist.core.status.health import (
     UNCONFIRMED,
     ReplicaProblem,
     Verdict,
+    by_problem,
     by_replica_problem,
-    by_trouble,
     judge,
     judge_in_memory,
 )
@@ -78,15 +78,15 @@ WELL = {A: leading(0, HEARD, HEARD), B: following(1, 1), C: following(2, 1)}
 
 
 class Case(NamedTuple):
-    """The input of `judge`, and the expected trouble."""
+    """The input of `judge`, and the expected problem."""
 
     statuses: dict[str, ReplicaStatus]
     silent: dict[str, str]
     disks: dict[str, str]
-    trouble: str
+    problem: str
 
 
-TROUBLES = {
+PROBLEMS = {
     "all is well": Case(WELL, {}, {}, ""),
     "one is down, and its leader knows": Case(
         {A: leading(0, HEARD, followed(is_alive=False)), B: following(1, 1)}, {C: REFUSED}, {}, ""
@@ -232,17 +232,17 @@ class AvailabilityTests(SynchronousTestCase):
 
     def test_table(self) -> None:
         """Each combination of failures has the right explanation."""
-        for name, case in TROUBLES.items():
+        for name, case in PROBLEMS.items():
             verdict = verdict_of(case.statuses, case.silent, case.disks)
-            self.assertEqual(verdict.trouble, case.trouble, name)
-            self.assertEqual(verdict.is_available, not case.trouble, name)
+            self.assertEqual(verdict.problem, case.problem, name)
+            self.assertEqual(verdict.is_available, not case.problem, name)
 
     def test_a_leader_that_only_the_others_reach(self) -> None:
         """A partition is available if all other replicas follow its leader and are connected to it.
         It is not if one of them has lost the leader."""
         statuses = {B: following(1, 1), C: following(2, 1)}
         verdict = judge(5, THREE, statuses, {A: REFUSED}, {}, {A})
-        self.assertEqual((verdict.trouble, verdict.leader, verdict.present), ("", A, 2))
+        self.assertEqual((verdict.problem, verdict.leader, verdict.present), ("", A, 2))
         problem = ReplicaProblem(A, f"cannot be reached ({REFUSED})")
         self.assertEqual(verdict.replica_problems, (problem,))
         statuses[B] = following(1, 0)
@@ -251,13 +251,13 @@ class AvailabilityTests(SynchronousTestCase):
     def test_one_replica(self) -> None:
         """The text is correct for a group with a single replica, too."""
         alone = verdict_of({A: leading(0, members=(A,))}, members=(A,))
-        self.assertEqual((alone.trouble, alone.needed, alone.present), ("", 1, 1))
+        self.assertEqual((alone.problem, alone.needed, alone.present), ("", 1, 1))
         statuses = {A: leading(0, members=(A,), stopped=STOPPED)}
         stopped = verdict_of(statuses, members=(A,))
-        self.assertIn("its only replica (node-1: needs a restart, because", stopped.trouble)
+        self.assertIn("its only replica (node-1: needs a restart, because", stopped.problem)
         self.assertEqual((stopped.key_count, stopped.present), (7, 0))
         down = verdict_of({}, {A: REFUSED}, members=(A,))
-        self.assertEqual(down.trouble, "cannot use its only replica (node-1: connection refused)")
+        self.assertEqual(down.problem, "cannot use its only replica (node-1: connection refused)")
 
     def test_learners_do_not_count(self) -> None:
         """Learners do not count for a majority."""
@@ -269,16 +269,16 @@ class AvailabilityTests(SynchronousTestCase):
         status = ReplicaStatus(7, 5, 1, Role.LEADER, 4, 1, has_confirmed=True, others=others)
         verdict = verdict_of({A: status, C: following(2, 1)}, {B: REFUSED})
         self.assertEqual((verdict.voters, verdict.needed, verdict.present), (2, 2, 1))
-        self.assertIn("gets no answer from 1 of 2 replicas", verdict.trouble)
+        self.assertIn("gets no answer from 1 of 2 replicas", verdict.problem)
         self.assertTrue(verdict_of({A: leader}).is_available)
 
     def test_in_memory(self) -> None:
         """In a cluster in memory, only the owner matters."""
         verdict = judge_in_memory(3, (B, A), {A: REFUSED})
-        self.assertEqual((verdict.trouble, verdict.leader, verdict.owner), ("", B, B))
+        self.assertEqual((verdict.problem, verdict.leader, verdict.owner), ("", B, B))
         verdict = judge_in_memory(3, (B, A), {B: REFUSED})
-        trouble = "node-2, which has the only replica, cannot be reached (connection refused)"
-        self.assertEqual((verdict.trouble, verdict.leader), (trouble, ""))
+        problem = "node-2, which has the only replica, cannot be reached (connection refused)"
+        self.assertEqual((verdict.problem, verdict.leader), (problem, ""))
         self.assertEqual(verdict.present, 0)
 
 
@@ -344,7 +344,7 @@ class ReplicaProblemTests(SynchronousTestCase):
         leader = leading(0, followed(match=10_000), known, last=10_000)
         statuses = {A: leader, B: following(1, 1)} | ({} if silent else {C: following(2, 1)})
         verdict = verdict_of(statuses, {C: REFUSED} if silent else {}, disks)
-        self.assertEqual(verdict.trouble, "")
+        self.assertEqual(verdict.problem, "")
         return verdict.replica_problems
 
     def test_none(self) -> None:
@@ -448,29 +448,29 @@ class ReplicaProblemTests(SynchronousTestCase):
         learner = OtherReplica(4, "node-4", False, followed(match=0, sending=SendMode.SNAPSHOT))
         leader = replace(WELL[A], others=(*WELL[A].others, learner))
         verdict = verdict_of(WELL | {A: leader}, members=("node-4", B, C))
-        self.assertEqual((verdict.trouble, verdict.leader, verdict.voters), ("", A, 3))
+        self.assertEqual((verdict.problem, verdict.leader, verdict.voters), ("", A, 3))
         self.assertEqual(verdict.replica_problems, ())
 
     def test_unavailable_partition(self) -> None:
-        """An unavailable partition has no list of problems: its trouble names them."""
-        case = TROUBLES["two are down, and the leader knows"]
+        """An unavailable partition has no replica problems: its own problem names them."""
+        case = PROBLEMS["two are down, and the leader knows"]
         self.assertEqual(verdict_of(case.statuses, case.silent).replica_problems, ())
 
 
 class ManyTests(SynchronousTestCase):
     """Many partitions with the same problem are reported together."""
 
-    def test_by_trouble(self) -> None:
-        """Partitions are grouped by their trouble."""
+    def test_by_problem(self) -> None:
+        """Partitions are grouped by their problem."""
         verdicts = [
             judge(partition, THREE, {}, dict.fromkeys(THREE, REFUSED), {})
             for partition in (1, 2, 9)
         ]
         verdicts += [judge(3, THREE, WELL, {}, {}), judge(4, THREE, WELL, {}, {A: "no room"})]
         self.assertEqual(
-            by_trouble(verdicts),
+            by_problem(verdicts),
             {
-                TROUBLES["all are down"].trouble: [1, 2, 9],
+                PROBLEMS["all are down"].problem: [1, 2, 9],
                 "its leader node-1 cannot write: no room": [4],
             },
         )

@@ -288,7 +288,7 @@ class SummaryTests(SynchronousTestCase):
         )
 
     def test_slow_requests(self) -> None:
-        """They are trouble, also beside other trouble."""
+        """They are problems, also beside other problems."""
         self.check(
             summary(slowest_seconds=0.7),
             "warn",
@@ -313,7 +313,7 @@ class SummaryTests(SynchronousTestCase):
         self.assertEqual(not_founded({}).text, "No node answers.")
 
     def test_each_state_is_a_sentence(self) -> None:
-        """All pairs of troubles can be said."""
+        """All pairs of problems can be said."""
         states = ("starting", "down", "frozen", "cut off", "silent", "full", "failed")
         verdicts = [verdict(0, (A, B, C), ())]
         for one, other in combinations(states, 2):

@@ -87,8 +87,8 @@ class ViewTests(SynchronousTestCase):
         )
         self.assertEqual(message["nodes"][A], ["up", 1, 3])
         self.assertEqual(message["summary"], ["good", "Everything works.", ""])
-        leader, _, _, trouble, copies = message["partitions"]["0"]
-        self.assertEqual((leader, trouble), (A, ""))
+        leader, _, _, problem, copies = message["partitions"]["0"]
+        self.assertEqual((leader, problem), (A, ""))
         self.assertEqual([[who, how] for who, _, how in copies], [[A, ""], [B, ""], [C, ""]])
 
     def test_nothing_new(self) -> None:
@@ -192,8 +192,8 @@ class ViewTests(SynchronousTestCase):
         self.assertIsNone(self.changes.message_of(event("silent", C, member=A)))
         message = self.changes.message_of(event("silent", B, 1.2, member=A))
         assert message is not None
-        leader, _, _, trouble, copies = message["partitions"]["0"]
-        self.assertEqual((leader, trouble), ("", f"its leader {A} is silent"))
+        leader, _, _, problem, copies = message["partitions"]["0"]
+        self.assertEqual((leader, problem), ("", f"its leader {A} is silent"))
         self.assertEqual(copies[0][2], "away")
 
     def test_sentence_during_an_election(self) -> None:

@@ -109,12 +109,12 @@ def cut_in_two(cluster: RecordedCluster) -> None:
 
 
 def full_disk(cluster: RecordedCluster) -> None:
-    cluster.disks[2].trouble = DiskFull("the disk is full: 0 bytes are left")
+    cluster.disks[2].problem = DiskFull("the disk is full: 0 bytes are left")
     writes = [cluster.client().put(f"{at}", "v") for at in range(50)]
     for write in writes:
         write.addErrback(lambda _: None)
     cluster.run(4.0)
-    cluster.disks[2].trouble = None
+    cluster.disks[2].problem = None
 
 
 def stopped(cluster: RecordedCluster) -> None:

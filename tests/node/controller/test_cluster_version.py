@@ -229,8 +229,8 @@ class FenceTests(NextVersionCase):
         self.start_old(3)
         self.cluster.run(3.0)
         for number in (1, 3):
-            troubles = self.cluster.nodes[number].peers.unreachable()
-            self.assertIn("upgrade kvtwist on node-3", troubles[0])
+            problems = self.cluster.nodes[number].peers.unreachable()
+            self.assertIn("upgrade kvtwist on node-3", problems[0])
 
 
 class GateTests(NextVersionCase):

@@ -364,9 +364,9 @@ class SwitchTests(LayoutCase):
         self.want("one")
         self.until(lambda: self.map.is_shared, step=0.0005)
         self.assertFalse(self.cluster.nodes[number].cluster.saved.is_shared)
-        self.cluster.disks[number].trouble = full()
+        self.cluster.disks[number].problem = full()
         self.outcome(self.add_to_all())
-        self.cluster.disks[number].trouble = None
+        self.cluster.disks[number].problem = None
         self.until_shared()
         self.until(lambda: self.replicas(number).partitions[3].revision == 2)
         self.assert_sound()
@@ -450,13 +450,13 @@ class CancelTests(LayoutCase):
         self.hold_reports(3)
         self.want("one")
         self.until(lambda: self.cluster.nodes[3].cluster.saved.seal)
-        self.cluster.disks[3].trouble = full()
+        self.cluster.disks[3].problem = full()
         self.run_for(20)
         self.put(A, "1")
         survey = Survey(self.client.ask)
         self.result(Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses[2:])))
         self.assertTrue(survey.partition_map.is_stuck)
-        self.assertEqual({each.trouble for each in survey.verdicts(range(PARTITIONS))}, {""})
+        self.assertEqual({each.problem for each in survey.verdicts(range(PARTITIONS))}, {""})
 
     def test_none_begins_without_a_member(self):
         self.cluster.crash(3)

@@ -147,7 +147,7 @@ class LeavingTests(MembershipCase):
 
     def test_a_full_disk(self) -> None:
         """A member whose disk is full can leave, and its node ends without an error."""
-        self.cluster.disks[2].trouble = DiskFull("the disk is full")
+        self.cluster.disks[2].problem = DiskFull("the disk is full")
         for at in range(10):
             self.put(f"key-{at}", "value")
         self.ask("decommission", "node-2")
@@ -249,7 +249,7 @@ class OldMapTests(MembershipCase):
     def test_a_change_through_a_full_disk(self) -> None:
         """A node that cannot save later maps still passes on a request, although it does not know
         the member that controls the map now."""
-        self.cluster.disks[3].trouble = DiskFull("the disk is full")
+        self.cluster.disks[3].problem = DiskFull("the disk is full")
         self.put("key-1", "value")
         self.join(4, name="first")
         self.cluster.run(SETTLING_SECONDS)
@@ -278,7 +278,7 @@ class FullNewMemberTests(MembershipCase):
         super().setUp()
         self.join(4)
         self.cluster.run(4.0)
-        self.cluster.disks[4].trouble = DiskFull("the disk is full")
+        self.cluster.disks[4].problem = DiskFull("the disk is full")
         self.cluster.run(10.0)
         self.assertTrue(self.map.has_replicas("node-4"))
 
@@ -289,7 +289,7 @@ class FullNewMemberTests(MembershipCase):
         self.join(3, replace=True)
         self.cluster.run(SETTLING_SECONDS)
         self.assert_settled()
-        self.cluster.disks[4].trouble = None
+        self.cluster.disks[4].problem = None
         self.cluster.run(SETTLING_SECONDS)
         self.assert_settled()
         self.assertGreater(self.held(4), 0)

@@ -83,14 +83,14 @@ class LearnerTests(MetaCase):
         """So does a learner whose disk was full, because its node loads all replicas again."""
         disk = self.three.disks[self.learner]
         before = self.replica(self.three, self.learner)
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         partitions: Any = partitions_of(self.three.nodes[self.learner])
         batch = Batch()
         batch.put(b"any", b"")
         partitions._store.write(batch, sync=True).addErrback(lambda _: None)
         self.three.run(1.0)
         disk.crash()
-        disk.trouble = None
+        disk.problem = None
         self.three.run(5.0)
         self.assertIsNot(self.replica(self.three, self.learner), before)
         self.assert_catches_up()
@@ -142,12 +142,12 @@ class TopologyRecordTests(MetaCase):
         self.assertEqual(
             (replica.leads, replica.partitions[0].revision), (True, 2), "it must write a new map"
         )
-        cluster.disks[1].trouble = DiskFull("the disk is full")
+        cluster.disks[1].problem = DiskFull("the disk is full")
         cluster.run(2.0)
         last_index = replica.raft.last_index
         cluster.run(10.0)
         self.assertEqual(replica.raft.last_index, last_index)
-        cluster.disks[1].trouble = None
+        cluster.disks[1].problem = None
         cluster.run(10.0)
         self.assertEqual(self.epochs(cluster), {3})
 

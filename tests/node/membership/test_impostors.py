@@ -90,8 +90,8 @@ class DurableTests(DurableCase):
         messages."""
         named = Handshake(name="node-2", identity="e" * 32, address=str(ADDRESS))
         self.assertEqual(self.commands_received(named), {Hello})
-        (trouble,) = self.cluster.nodes[1].peers.unreachable()
-        self.assertIn("is not node-2", trouble)
+        (problem,) = self.cluster.nodes[1].peers.unreachable()
+        self.assertIn("is not node-2", problem)
 
     def test_the_member_itself_is_let_in_again(self) -> None:
         """When the real member is back at its address, it is accepted at once."""

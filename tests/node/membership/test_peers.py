@@ -149,8 +149,8 @@ class TrafficTests(SynchronousTestCase):
         self.cluster.crash(2)
         self.cluster.run(1.0)
         for number in (1, 3):
-            (trouble,) = self.cluster.nodes[number].peers.unreachable()
-            self.assertEqual(trouble, "10.0.0.2:8001 (connection refused)")
+            (problem,) = self.cluster.nodes[number].peers.unreachable()
+            self.assertEqual(problem, "10.0.0.2:8001 (connection refused)")
         self.cluster.start(2)
         self.cluster.run(2.0)
         for node in self.nodes():

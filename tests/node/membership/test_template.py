@@ -142,11 +142,11 @@ class ExtendedClusterTests(TemplateCase):
         self.start(1, 2, 3, join=self.cluster.addresses)
         self.cluster.run(30)
         self.assertEqual(self.clusters(), {})
-        trouble = self.cluster.nodes[1].trouble()
-        self.assertEqual(trouble.count("waits for"), 1)
-        self.assertRegex(trouble, r"3:8001 \(it has no cluster yet\).*remove these options")
+        problem = self.cluster.nodes[1].trouble()
+        self.assertEqual(problem.count("waits for"), 1)
+        self.assertRegex(problem, r"3:8001 \(it has no cluster yet\).*remove these options")
         self.cluster.run(10)
-        self.assertEqual(self.cluster.nodes[1].trouble(), trouble)
+        self.assertEqual(self.cluster.nodes[1].trouble(), problem)
 
     def test_one_lost_disk(self):
         self.wipe(2)

@@ -203,17 +203,17 @@ class ClusterTests(DurableCase):
 
     def test_full_disk(self) -> None:
         """A full disk is an event, and so is its end."""
-        self.cluster.disks[1].trouble = DiskFull("the disk is full")
+        self.cluster.disks[1].problem = DiskFull("the disk is full")
         self.write_until(lambda: self.events("disk", 1))
         self.cluster.run(1.0)
-        self.cluster.disks[1].trouble = None
+        self.cluster.disks[1].problem = None
         self.cluster.run(3.0)
         conditions = [event["condition"] for event in self.events("disk", 1)]
         self.assertEqual(conditions, ["full", "open"])
 
     def test_failed_disk(self) -> None:
         """A disk that fails is an event, with the reason."""
-        self.cluster.disks[1].trouble = StoreFailed("no answer from the disk")
+        self.cluster.disks[1].problem = StoreFailed("no answer from the disk")
         self.write_until(lambda: self.events("disk", 1))
         (event,) = self.events("disk", 1)
         self.assertEqual(event, {"condition": "failed", "reason": "no answer from the disk"})

@@ -176,10 +176,10 @@ class ReaderTests(DurableCase):
         self.cluster.crash(3)
         self.cluster.run(5.0)
         self.result(self.reader.start(self.cluster.addresses))
-        self.assertEqual(list(self.reader.troubles), [Address(ip_of(3), PORT)])
+        self.assertEqual(list(self.reader.problems), [Address(ip_of(3), PORT)])
         self.cluster.start(3)
         self.cluster.run(15.0)
-        self.assertEqual(self.reader.troubles, {})
+        self.assertEqual(self.reader.problems, {})
         self.cluster.crash(1)
         self.cluster.run(3.0)
         self.cluster.start(1)  # with more events than before, soon

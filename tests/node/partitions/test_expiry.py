@@ -169,11 +169,11 @@ class SessionTests(DurableCase):
         self.patch(runner, "IDLE_MS", 1000)
         self.put("key-0", "x")
         for disk in self.cluster.disks.values():
-            disk.trouble = DiskFull("the disk is full")
+            disk.problem = DiskFull("the disk is full")
         self.cluster.run(5.0)
         self.assertEqual(self.cluster.fatal_errors, {})
         for disk in self.cluster.disks.values():
-            disk.trouble = None
+            disk.problem = None
         self.cluster.run(10.0)
         self.assertEqual(self.sessions(), dict.fromkeys((1, 2, 3), 0))
         self.put("key-0", "y")

@@ -288,11 +288,11 @@ class FullDiskTests(DurableCase):
         """If nothing can be written, no read waits, and a key may live longer."""
         self.result(self.client.put("key", "value", ttl_seconds=30))
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.client.put("key", "other").addErrback(lambda _: None)
         self.cluster.run(31)
         self.assertEqual(self.get("key"), b"value")
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(45)
         self.assertIsNone(self.get("key"))
 

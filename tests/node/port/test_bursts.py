@@ -44,14 +44,14 @@ class BurstTests(SynchronousTestCase):
 
     def errors_of_burst(self, count, seconds, timeout_seconds):
         """Let *count* new clients make a get within *seconds*."""
-        network, self.troubles = self.cluster.network, set()
+        network, self.problems = self.cluster.network, set()
 
         def get(number):
             kv = self.cluster.client(
                 timeout_seconds=timeout_seconds, random=Random(number).random, **self.options
             )
             for route in kv._kv.links.all():
-                route.direct.on_change(lambda link: self.troubles.add(link.trouble))
+                route.direct.on_change(lambda link: self.problems.add(link.problem))
             return kv.get(f"key-{number}")
 
         host = network.host(CLIENT_IP)
@@ -62,7 +62,7 @@ class BurstTests(SynchronousTestCase):
     def test_200_tls_clients_in_half_a_second(self):
         self.found(3, handshake_seconds=0.003)
         self.assertEqual(self.errors_of_burst(200, 0.5, 1.0), [])
-        self.assertEqual(self.troubles, {""})
+        self.assertEqual(self.problems, {""})
 
     def test_slow_handshakes_leave_time_for_raft(self):
         self.found(1, handshake_seconds=0.04)
@@ -72,8 +72,8 @@ class BurstTests(SynchronousTestCase):
     def test_a_node_without_room_says_that_it_is_busy(self):
         self.found(1, handshake_seconds=0.04, limits=Limits(connections_max=16))
         self.errors_of_burst(100, 0.0, 0.5)
-        self.assertNotIn("cert", str(self.troubles))
-        self.assertIn("too many new connections", str(self.troubles))
+        self.assertNotIn("cert", str(self.problems))
+        self.assertIn("too many new connections", str(self.problems))
         callers = len(self.hosts[0].ports[PORT].callers)
         self.assertLessEqual(callers + self.cluster.nodes[1].server.load().clients, 16 + 64)
 

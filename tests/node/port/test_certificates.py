@@ -167,12 +167,12 @@ class NameTests(SecureCase):
 class RefusalTests(SecureCase):
     """What people read when there is no connection."""
 
-    def trouble_of(self, **options: Any) -> str:
+    def problem_of(self, **options: Any) -> str:
         client = self.cluster.client(timeout_seconds=2.0, **options)
         return str(self.assertRaises(Unavailable, self.result, client.get("a")))
 
     def test_no_certificate(self) -> None:
-        self.assertIn("this node needs a certificate", self.trouble_of(insecure=True))
+        self.assertIn("this node needs a certificate", self.problem_of(insecure=True))
 
     def test_http(self) -> None:
         port = SecurePort(Clock(), Tls(self.certificates.node("node-1")), lambda *_: None)
@@ -183,15 +183,15 @@ class RefusalTests(SecureCase):
         transport.loseConnection.assert_called_once_with()
 
     def test_other_ca(self) -> None:
-        self.assertIn("the certificate is refused", self.trouble_of(cert=Certificates().admin()))
+        self.assertIn("the certificate is refused", self.problem_of(cert=Certificates().admin()))
 
     def test_plain_node(self) -> None:
         """A client with a certificate meets a node without one."""
         self.cluster = DurableCluster(1, 1)
         self.cluster.found()
-        trouble = self.trouble_of(cert=self.certificates.admin())
+        problem = self.problem_of(cert=self.certificates.admin())
         for cause in ("does it have a --cert?", "busy", "a proxy with no node behind it"):
-            self.assertIn(cause, trouble)
+            self.assertIn(cause, problem)
 
     def test_other_machines(self) -> None:
         """A client without a certificate does not even connect to another machine."""

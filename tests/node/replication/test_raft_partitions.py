@@ -270,7 +270,7 @@ class DiskTests(DurableCase):
         reported as done."""
         self.put("k", "1")
         self.cluster.run(1.0)
-        self.cluster.disks[1].trouble = StoreFailed("fdatasync: Input/output error")
+        self.cluster.disks[1].problem = StoreFailed("fdatasync: Input/output error")
         error = self.outcome(self.client.put("k", "2"))
         self.assertIsInstance(error, OutcomeUnknown)
         why = self.cluster.fatal_errors["node-1"]
@@ -333,10 +333,10 @@ class DiskTests(DurableCase):
         self.cluster.run(1.0)
         self.flushLoggedErrors(ValueError)
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         other = next(key for key in "abcdefgh" if group_of(partition_of(key.encode(), 4)) != group)
         self.outcome(self.client.put(other, "1"))
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(5.0)
         self.put(other, "2")
         self.assertEqual(list(self.replicas().stopped()), [group])
@@ -349,13 +349,13 @@ class DiskTests(DurableCase):
         self.put("other", "1")
         self.cluster.run(1.0)
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.assertIsInstance(self.outcome(self.client.put("other", "2")), OutcomeUnknown)
         refused = self.outcome(self.client.put("k", "2"))
         self.assertIsInstance(refused, NotDone)
         self.assertIn("full", str(refused))
         self.assertEqual(self.get("k"), b"1")
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(5.0)
         self.assertEqual(self.get("k"), b"1")
         self.put("k", "3")
@@ -366,10 +366,10 @@ class DiskTests(DurableCase):
         """The log has one line when the disk is full, and one when there is room again."""
         disk = self.cluster.disks[1]
         with logged(LogLevel.error, LogLevel.info) as lines:
-            disk.trouble = DiskFull("the disk is full: no space left")
+            disk.problem = DiskFull("the disk is full: no space left")
             self.outcome(self.client.put("k", "1"))
             self.cluster.run(5.0)
-            disk.trouble = None
+            disk.problem = None
             self.cluster.run(5.0)
         full, again = (line for line in lines if "write" in line)
         self.assertTrue(full.startswith("node-1 cannot write: the disk is full: no space left."))
@@ -382,9 +382,9 @@ class DiskTests(DurableCase):
         group = group_of(partition_of(b"k", PARTITIONS))
         before = self.replicas().replica(group).raft._state.read_number
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.outcome(self.client.put("k", "1"))
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(5.0)
         self.assertGreater(
             self.replicas().replica(group).raft._state.read_number >> 32, before >> 32
@@ -396,14 +396,14 @@ class DiskTests(DurableCase):
         self.cluster.run(1.0)
         disk = self.cluster.disks[1]
         self.cluster.go_cold(1)
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.outcome(self.client.put("other", "2"))
         engine: Any = partitions_of(self.cluster.nodes[1])._store._engine
         broken = self.patch(engine, "get", mock.Mock(side_effect=RuntimeError("closed")))
         self.outcome(self.client.get("k"))
         self.assertEqual(self.cluster.fatal_errors, {})
         broken.restore()
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(5.0)
         self.assertEqual(self.get("k"), b"1")
         self.patch(engine, "get", mock.Mock(side_effect=RuntimeError("broken")))

@@ -492,7 +492,7 @@ class OrderlyTests(ReplicationCase):
         self.put("k", "1")
         full = self.leader_of("k")
         disk = self.cluster.disks[full]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         outcome: list[Any] = []
         self.client.put("k", "2").addBoth(outcome.append)
         self.cluster.run(6.0)
@@ -502,7 +502,7 @@ class OrderlyTests(ReplicationCase):
         self.assertEqual(self.get("k"), b"3")
         self.cluster.run(20.0)
         self.assertNotEqual(self.leader_of("k"), full)
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(3 * STEADY_SECONDS)
         self.assertEqual(self.leader_of("k"), full)
         self.assertEqual(self.get("k"), b"3")
@@ -514,7 +514,7 @@ class OrderlyTests(ReplicationCase):
         self.put("k", "1")
         full = self.leader_of("k")
         not_ready = self.patch(Replica, "hand_over", lambda *_: False)
-        self.cluster.disks[full].trouble = DiskFull("the disk is full")
+        self.cluster.disks[full].problem = DiskFull("the disk is full")
         self.put(next(key for key in "abcdefghij" if self.leader_of(key) != full), "2")
         self.cluster.run(6.0)
         not_ready.restore()

@@ -257,9 +257,9 @@ class SomeLowTests(RoomCase):
         self.cluster.crash(2)
         self.client.delete(self.keys[0]).addErrback(lambda _: None)
         self.cluster.run(8.0)
-        troubles = {each.trouble for each in self.survey().verdicts(range(self.partitions))}
+        problems = {each.problem for each in self.survey().verdicts(range(self.partitions))}
         stuck = "its commit index is stuck: node-3 lacks entries, and is low on disk space"
-        self.assertEqual(troubles, {"", stuck} if self.groups == "each" else {stuck})
+        self.assertEqual(problems, {"", stuck} if self.groups == "each" else {stuck})
 
     def test_the_log_is_kept_for_a_low_disk_that_restarts(self):
         before = self.log_starts(1)

@@ -29,7 +29,7 @@ class LeaderTests(EvidenceCase):
 
     def test_full_follower(self):
         """Nor do they count one with a full disk, even in idle partitions."""
-        self.cluster.disks[3].trouble = DiskFull("the disk is full")
+        self.cluster.disks[3].problem = DiskFull("the disk is full")
         self.put("a")
         self.cluster.run(5.0)
         self.assertEqual(self.stats(), (0, PARTITIONS))

@@ -130,7 +130,7 @@ class StatusTests(DurableCase):
 
     def test_full_disk(self) -> None:
         """S2: a node with a full disk reports that."""
-        self.cluster.disks[2].trouble = DiskFull("3 bytes are left")
+        self.cluster.disks[2].problem = DiskFull("3 bytes are left")
         self.put("k", "v")
         self.cluster.run(3.0)
         said = self.ask(2, Status)

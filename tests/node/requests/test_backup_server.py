@@ -314,12 +314,12 @@ class FailureTests(BackupCase):
         self.cluster.run(1.0)
         self.open()
         disk = self.cluster.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         self.refused(self.client.put("k", "2"))
         self.assertEqual(self.backups().open_count, 0)
         error = self.refused(self.ask(commands.OpenBackup, partition=0))
         self.assertIsInstance(error, DiskFull)
-        disk.trouble = None
+        disk.problem = None
         self.cluster.run(5.0)
         self.result(self.begin_backup())
 

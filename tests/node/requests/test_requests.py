@@ -228,7 +228,7 @@ class OutcomeTests(SynchronousTestCase):
             node = RequestClient(is_frequent=is_frequent)
             node.send(request(b"0", b"a", b"1"))
             node.answers()
-            node.cluster.disks[1].trouble = DiskFull("the disk is full")
+            node.cluster.disks[1].problem = DiskFull("the disk is full")
             node.send(request(b"1", b"a", b"2"))
             codes = self.codes(node.answers(0.1))
             node.send(request(b"2", b"a", b"3"), request(b"3", b"a", None))

@@ -187,4 +187,4 @@ class RoutingTests(SynchronousTestCase):
         self.assertEqual(self.cluster.network.host(ip_of(1)).ports, {})
         self.cluster.run(1)
         self.assertIsNone(self.link.connection)
-        self.assertEqual(self.link.trouble, "connection refused")
+        self.assertEqual(self.link.problem, "connection refused")

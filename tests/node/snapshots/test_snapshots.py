@@ -937,12 +937,12 @@ class TransferTests(SnapshotCase):
         for number, piece in enumerate(self.stream[:5]):
             self.piece(transfer, number, piece, False)
         disk = self.group.disks[3]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         pour = self.stream[5] + self.stream[6]
         self.assertRaises(KvtwistError, self.piece, transfer, 5, pour, False)
         self.assertEqual(self.node.snapshot_receiver.open_count, 0)
         self.refused(DiskFull, self.offer)
-        disk.trouble = None
+        disk.problem = None
         self.group.run(3.0)
         self.assertEqual(generations(self.node.directory.engine), set())
         self.pour(self.offer(), self.stream)
@@ -955,12 +955,12 @@ class TransferTests(SnapshotCase):
         for number, piece in enumerate(self.stream[:5]):
             self.piece(transfer, number, piece, False)
         disk = self.group.disks[3]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         written = self.node.store.write(Batch())
         written.addErrback(lambda failure: failure.trap(KvtwistError))
         self.group.run(0.1)
         self.assertEqual(self.node.snapshot_receiver.open_count, 0)
-        disk.trouble = None
+        disk.problem = None
         self.group.run(3.0)
         self.refused(Unavailable, self.piece, transfer, 5, self.stream[5], False)
         self.pour(self.offer(), self.stream)
@@ -976,14 +976,14 @@ class TransferTests(SnapshotCase):
 
         def commit_and_fail(batch: Any, *, sync: bool) -> None:
             commit(batch, sync=sync)
-            disk.trouble = DiskFull("the disk is full, but for this one")
-            raise disk.trouble
+            disk.problem = DiskFull("the disk is full, but for this one")
+            raise disk.problem
 
         self.patch(engine, "commit", commit_and_fail)
         self.group.run(2.0)
         self.assertEqual(ended, [])
         self.patch(engine, "commit", commit)
-        disk.trouble = None
+        disk.problem = None
         self.group.run(3.0)
         self.assertIsInstance(ended[0].value, Unavailable)
         self.assertIsNone(self.node.failed)
@@ -1051,7 +1051,7 @@ class ViewTests(SnapshotCase):
         """Views are closed when the disk is full. Later the transfer starts again."""
         self.send()
         disk = self.group.disks[1]
-        disk.trouble = DiskFull("the disk is full")
+        disk.problem = DiskFull("the disk is full")
         answer = (
             self.group.replica(1)
             .partitions[0]
@@ -1063,7 +1063,7 @@ class ViewTests(SnapshotCase):
         self.group.run(0.01)
         self.assertIs(self.group.replica(1).raft.role, Role.LEADER)
         self.assertEqual(self.views(1), 0)
-        disk.trouble = None
+        disk.problem = None
         self.group.network.bytes_per_second = float("inf")
         self.group.run(40.0)
         self.assert_same(1, 2, 3)
@@ -1154,7 +1154,7 @@ class RandomTests(SnapshotCase):
         self.group.cuts.clear()
         self.group.network.bytes_per_second = float("inf")
         for number, disk in self.group.disks.items():
-            disk.trouble = None
+            disk.problem = None
             if number not in self.group.nodes:
                 self.group.start(number)
         self.group.run(50.0)
@@ -1172,7 +1172,7 @@ class RandomTests(SnapshotCase):
         group, number = self.group, rng.randint(1, 3)
         what = rng.random()
         if number not in group.nodes:
-            group.disks[number].trouble = None  # else it does not start
+            group.disks[number].problem = None  # else it does not start
             group.start(number)
         elif what < 0.35:
             group.crash(number, kept=rng.choice((0, 1, 3, 1000)))
@@ -1182,7 +1182,7 @@ class RandomTests(SnapshotCase):
             group.network.bytes_per_second = rng.choice((2e3, 2e4, float("inf")))
         elif what < 0.7:
             disk = group.disks[number]
-            disk.trouble = None if disk.trouble else DiskFull("the disk is full")
+            disk.problem = None if disk.problem else DiskFull("the disk is full")
         else:
             group.cuts.clear()
 

@@ -368,24 +368,24 @@ class Nemesis:
     def _disk_failure(self) -> None:
         """The next commit fails. The node stops, and restarts with a working disk."""
         machine = self._someone()
-        if machine is not None and machine.disk.trouble is None:
+        if machine is not None and machine.disk.problem is None:
             self._note("disk_failure", machine.name)
-            machine.disk.trouble = failed()
+            machine.disk.problem = failed()
 
     def _disk_full(self) -> None:
         machine = self._someone()
-        if machine is None or machine.disk.trouble is not None:
+        if machine is None or machine.disk.problem is not None:
             return
         self._fill(machine, self._seconds(5.0))
 
     def _fill(self, machine: SupervisedMachine, seconds: float) -> None:
         self._note("disk_full", machine.name, round(seconds, 3))
-        trouble = machine.disk.trouble = full()
+        problem = machine.disk.problem = full()
         disk = machine.disk
 
         def has_room() -> None:
-            if disk.trouble is trouble:
-                disk.trouble = None
+            if disk.problem is problem:
+                disk.problem = None
 
         self._in(seconds, has_room)
 
@@ -396,7 +396,7 @@ class Nemesis:
         leading, usual = self._leading(), self._plan.disks
 
         def fill(machine: SupervisedMachine) -> None:
-            if machine.is_up and machine.disk.trouble is None:
+            if machine.is_up and machine.disk.problem is None:
                 machine.disk.stalled_until = self._clock.now + 0.5
                 self._fill(machine, 0.6 + self._seconds(1.0))
                 led = [each for each in self._inspector.present(machine.name) if each.leads]
@@ -412,9 +412,9 @@ class Nemesis:
     def _disk_stays_full(self) -> None:
         """Nobody makes room on one disk. See `stop`."""
         machine = self._someone()
-        if machine is not None and machine.disk.trouble is None and self._full is None:
+        if machine is not None and machine.disk.problem is None and self._full is None:
             self._note("disk_stays_full", machine.name)
-            machine.disk.trouble = full()
+            machine.disk.problem = full()
             self._full = machine, machine.disk
 
     def _rollback(self) -> None:
@@ -742,7 +742,7 @@ class Nemesis:
                 self._down(machine, self._seconds(3.0))
             elif blow == "freeze":
                 self._freeze_for(machine, self._seconds(4.0), "freeze")
-            elif blow == "fill" and machine.disk.trouble is None:
+            elif blow == "fill" and machine.disk.problem is None:
                 self._fill(machine, self._seconds(3.0))
             elif blow == "roll back" and plan.replicas > 1:
                 self._rollbacks.snapshot(machine)
@@ -769,16 +769,16 @@ class Nemesis:
             if machine.disk is disk and self.operator.can_retire(machine):
                 self.still_full = machine
             else:
-                disk.trouble = None
+                disk.problem = None
         self._network.quality = replace(self._plan.links, late=0.0)
         self._network.calm()
         self._trace.add("calm", "all")
         for machine in self._machines:
             disk = machine.disk
             calm(disk)
-            has_failed = isinstance(disk.trouble, StoreFailed) and machine.is_up
+            has_failed = isinstance(disk.problem, StoreFailed) and machine.is_up
             if not has_failed and machine is not self.still_full:
-                disk.trouble = None
+                disk.problem = None
             self._advertise_rightly(machine)
             if machine.is_up:
                 machine.host.slow_seconds = 0.0

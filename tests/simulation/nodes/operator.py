@@ -82,7 +82,7 @@ class Operator:
         for disks in self._other_disks.values():  # `_exchange` may still put one back
             for disk in disks:
                 calm(disk)
-                disk.trouble = None
+                disk.problem = None
         to_restart = self._inspector.to_restart()
         for machine in self._machines:
             if machine.is_up and (machine.node.cluster.saved is None or machine.name in to_restart):
@@ -193,7 +193,7 @@ class Operator:
                 machine.is_spare = True
                 self._members_changed()
             elif state not in (None, LEAVING) and await self._ask("decommission", machine.name):
-                machine.disk.trouble = None
+                machine.disk.problem = None
                 return
             await deferLater(self._host, PAUSE_SECONDS, lambda: None)
         self._note("left with a full disk", machine.name)

@@ -379,7 +379,7 @@ class Simulation:
             failure.raiseException()
 
     async def _until_done(self, kind: Kind, key: bytes, end: float) -> None:
-        history, trouble = self.history, "not tried"
+        history, problem = self.history, "not tried"
         while self.clock.now < end:
             deadline = self.clock.now + VISITOR_SECONDS + GRACE_SECONDS
             value = history.new_value(self.random, 20) if kind is Kind.PUT else None
@@ -392,12 +392,12 @@ class Simulation:
                     answer = _seen(await self.visitor.get(key))
             except KvtwistError as error:
                 history.failed(ticket, key, error)
-                trouble = str(error)
+                problem = str(error)
                 await deferLater(self.host, 0.1, lambda: None)
             else:
                 history.answered(ticket, kind, key, **answer)
                 return
-        raise Violation("every_partition_serves", f"{key!r} is not served again: {trouble}")
+        raise Violation("every_partition_serves", f"{key!r} is not served again: {problem}")
 
     def _settle(self) -> None:
         """All moves end, and each replica is where the map wants it."""

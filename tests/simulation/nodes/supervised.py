@@ -109,7 +109,7 @@ class SupervisedMachine(Machine):
 
     def gave_up(self, error: KvtwistError) -> None:
         super().gave_up(error)
-        if not isinstance(error, StoreFailed | DiskFull) or self.disk.trouble is None:
+        if not isinstance(error, StoreFailed | DiskFull) or self.disk.problem is None:
             self.on_end(self, error)
 
     def end_process(self, start_count: int) -> None:
@@ -121,8 +121,8 @@ class SupervisedMachine(Machine):
 
     def _restart(self, start_count: int) -> None:
         if start_count == self.start_count and not self.is_up:
-            if isinstance(self.disk.trouble, StoreFailed):
-                self.disk.trouble = None
+            if isinstance(self.disk.problem, StoreFailed):
+                self.disk.problem = None
             self.start()
 
     def crash(self, how: str) -> None:

@@ -96,11 +96,11 @@ class AccidentTests(RunCase):
         """It can be put back after the last fault."""
         simulation = Simulation(Plan(0, faults=("far",), clients=1, chaos_seconds=0.5))
         disk = simulation.machines[0].empty_disk()
-        disk.slow_seconds, disk.trouble = 1.0, full()
+        disk.slow_seconds, disk.problem = 1.0, full()
         simulation.nemesis.operator._other_disks["node-1"] = [disk]
         with uncollected():
             simulation.run()
-        self.assertEqual((disk.slow_seconds, disk.trouble), (0.0, None))
+        self.assertEqual((disk.slow_seconds, disk.problem), (0.0, None))
 
     def test_a_link_that_stays_cut(self):
         """Each of three nodes leads a partition, so transactions need the way around it."""

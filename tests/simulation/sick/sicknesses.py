@@ -193,7 +193,7 @@ def hung_reads(cell):
 @row(SICK, "NODE cannot write")
 def full_disk(cell):
     yield
-    cell.cluster.disks[cell.sick].trouble = disk.full()
+    cell.cluster.disks[cell.sick].problem = disk.full()
 
 
 @row(SICK, "NODE.{0,30} low on disk space", capacity_bytes=CAPACITY_BYTES)

@@ -282,7 +282,7 @@ class Saboteur(Nemesis):
             self._isolate(machine, seconds + 0.5)
         elif blow == "hand over":
             machine.host.callLater(0, self._hand_over, machine.name)
-        elif machine.disk.trouble is None:
+        elif machine.disk.problem is None:
             self._fill(machine, seconds)
 
     def _isolate(self, machine: SupervisedMachine, seconds: float) -> None:

@@ -114,7 +114,7 @@ class _Strange(Protocol):
 class LinkTestCase(SynchronousTestCase):
     """A link from one host to another.
 
-    :ivar troubles: the time and the text of each change of `Link.trouble`.
+    :ivar problems: the time and the text of each change of `Link.problem`.
     """
 
     times = DEFAULT_TIMES
@@ -125,7 +125,7 @@ class LinkTestCase(SynchronousTestCase):
         self.there = self.network.host(THERE)
         self.random = 0.5
         self.mine = Handshake()
-        self.troubles: list[tuple[float, str]] = []
+        self.problems: list[tuple[float, str]] = []
         self.link = self.make_link()
 
     def make_link(self, host: Host | None = None, address: Address = ADDRESS) -> Link:
@@ -139,14 +139,14 @@ class LinkTestCase(SynchronousTestCase):
             times=self.times,
         )
         link.on_change(
-            lambda changed: self.troubles.append((self.network.clock.now, changed.trouble))
+            lambda changed: self.problems.append((self.network.clock.now, changed.problem))
         )
         return link
 
     def connected(self) -> Connection:
         """The link's connection. It must exist."""
-        assert self.link.connection is not None, self.link.trouble
-        self.assertEqual((self.link.trouble, self.link.refused), ("", None))
+        assert self.link.connection is not None, self.link.problem
+        self.assertEqual((self.link.problem, self.link.refused), ("", None))
         self.assertEqual(self.network.result_of(self.link.call(Ping, {}, 1.0)), {})
         return self.link.connection
 
@@ -159,9 +159,9 @@ class LinkTestCase(SynchronousTestCase):
         self.assertEqual(self.network.timers(), [])
         self.assertIsNone(self.link.connection)
         self.failureResultOf(self.link.call(Ping, {}, 1.0), NotSent)
-        before = len(self.troubles)
+        before = len(self.problems)
         self.network.run(30.0)
-        self.assertEqual(len(self.troubles), before)
+        self.assertEqual(len(self.problems), before)
 
 
 class ConnectTests(LinkTestCase):
@@ -172,7 +172,7 @@ class ConnectTests(LinkTestCase):
         peer = Peer(self.there)
         self.mine = Handshake(name="node-1", address="10.0.0.1:8001", started_ms=7)
         self.assertTrue(self.link.is_first_attempt)
-        self.assertEqual(self.link.trouble, "not tried yet")
+        self.assertEqual(self.link.problem, "not tried yet")
         self.network.run(1.0)
         self.assertEqual(peer.met, [])
         self.link.start()
@@ -180,7 +180,7 @@ class ConnectTests(LinkTestCase):
         self.assertEqual(self.connected().handshake, NODE)
         self.assertEqual(peer.heard, [self.mine])
         self.assertFalse(self.link.is_first_attempt)
-        self.assertEqual([trouble for _, trouble in self.troubles], [""])
+        self.assertEqual([problem for _, problem in self.problems], [""])
 
     def test_not_before_the_handshake(self) -> None:
         """A link has no connection before the handshake has shown that the peer is the right
@@ -200,7 +200,7 @@ class ConnectTests(LinkTestCase):
         """A link connects when the peer starts later."""
         self.link.start()
         self.network.run(5.0)
-        self.assertEqual(self.link.trouble, "connection refused")
+        self.assertEqual(self.link.problem, "connection refused")
         self.assertFalse(self.link.is_first_attempt)
         Peer(self.there)
         self.network.run(self.times.reconnect_max_seconds + 0.1)
@@ -208,7 +208,7 @@ class ConnectTests(LinkTestCase):
 
     def delays(self, since: float = 0.0) -> list[float]:
         """The delays between refused attempts. Each includes two network latencies."""
-        at = [when for when, trouble in self.troubles if when >= since and trouble]
+        at = [when for when, problem in self.problems if when >= since and problem]
         return [round(b - a - 2 * LATENCY_SECONDS, 9) for a, b in pairwise(at)]
 
     def test_backoff(self) -> None:
@@ -270,7 +270,7 @@ class ConnectTests(LinkTestCase):
         self.link.start()
         with self.network.cut(HERE, THERE):
             self.network.run(self.times.connect_timeout_seconds + 0.01)
-            self.assertEqual(self.link.trouble, "the connection attempt timed out")
+            self.assertEqual(self.link.problem, "the connection attempt timed out")
         Peer(self.there)
         self.network.run(self.times.reconnect_max_seconds)
         self.connected()
@@ -286,7 +286,7 @@ class DroppedTests(LinkTestCase):
         self.link.start()
         self.network.run(0.1)
         self.connected().drop("for a test")
-        self.assertEqual((self.link.connection, self.link.trouble), (None, "for a test"))
+        self.assertEqual((self.link.connection, self.link.problem), (None, "for a test"))
         self.network.run(1.0)
         self.connected()
 
@@ -319,7 +319,7 @@ class HandshakeTests(LinkTestCase):
         self.link.start()
         self.network.run(self.times.hello_timeout_seconds + 0.2)
         self.assertIsNone(self.link.connection)
-        self.assertEqual(self.link.trouble, "no answer within 1 s")
+        self.assertEqual(self.link.problem, "no answer within 1 s")
         self.assertFalse(self.link.is_first_attempt)
         self.network.run(10.0)
         self.assertGreater(len(peer.met), 3)
@@ -342,7 +342,7 @@ class HandshakeTests(LinkTestCase):
         refused = self.link.refused
         assert refused is not None
         self.assertEqual(refused.reason, "cluster")
-        self.assertEqual(self.link.trouble, "node-2 belongs to cluster d4: check --peers")
+        self.assertEqual(self.link.problem, "node-2 belongs to cluster d4: check --peers")
         self.network.run(5.0)
         self.assertGreater(len(peer.met), 3)
         self.assertIsNotNone(self.link.refused)
@@ -365,7 +365,7 @@ class HandshakeTests(LinkTestCase):
         peer.close()
         self.network.run(2.0)
         self.assertIsNone(self.link.refused)
-        self.assertEqual(self.link.trouble, "connection refused")
+        self.assertEqual(self.link.problem, "connection refused")
 
     def test_we_refuse(self) -> None:
         """The link checks the peer's handshake itself, because another release may not do so."""
@@ -409,7 +409,7 @@ class HandshakeTests(LinkTestCase):
             self.network.run(3.0)
             self.assertGreater(len(peer.met), met + 1)
             self.assertIsNone(self.link.connection)
-            self.assertNotEqual(self.link.trouble, "")
+            self.assertNotEqual(self.link.problem, "")
         self.flushLoggedErrors(ZeroDivisionError)
         peer.hello = lambda _: NODE.arguments()
         self.network.run(2.0)
@@ -426,10 +426,10 @@ class HandshakeTests(LinkTestCase):
         self.network.run(1.0)
         self.connected()
         self.assertEqual(len(peer.met), 2)
-        self.assertNotEqual(self.troubles[0][1], "")
+        self.assertNotEqual(self.problems[0][1], "")
 
     def test_something_else_at_the_port(self) -> None:
-        """If another program listens at the port, `Link.trouble` says so."""
+        """If another program listens at the port, `Link.problem` says so."""
         for unknown_node in (
             UnknownNode(greeting=HTTP_WORDS),
             UnknownNode(answer=HTTP_WORDS),
@@ -441,7 +441,7 @@ class HandshakeTests(LinkTestCase):
             with capturedLogs():
                 self.link.start()
                 self.network.run(5.0)
-            self.assertIn("our protocol", self.link.trouble)
+            self.assertIn("our protocol", self.link.problem)
             self.assertGreater(unknown_node.met, 3)
             self.assertLess(unknown_node.met, 20)
             self.assert_stops()
@@ -452,7 +452,7 @@ class HandshakeTests(LinkTestCase):
         self.link.start()
         self.network.run(3.0)
         self.assertIsNone(self.link.connection)
-        self.assertIn("connection", self.link.trouble)
+        self.assertIn("connection", self.link.problem)
         self.assert_stops()
 
 
@@ -477,7 +477,7 @@ class WatchTests(LinkTestCase):
         self.peer.connections[0].close()
         self.network.run(0.02)
         self.assertIsNone(self.link.connection)
-        self.assertEqual(self.link.trouble, "it closed the connection")
+        self.assertEqual(self.link.problem, "it closed the connection")
         self.network.run(0.5)
         self.assertIsNot(self.connected(), self.first)
 
@@ -506,7 +506,7 @@ class WatchTests(LinkTestCase):
             self.assertEqual([event for event in events if event["log_level"] > LogLevel.info], [])
             self.network.run(60.0)
             self.assertIsNone(self.link.connection)
-            self.assertEqual(self.link.trouble, "the connection attempt timed out")
+            self.assertEqual(self.link.problem, "the connection attempt timed out")
         self.network.run(3.0)
         self.assertIsNot(self.connected(), self.first)
 
@@ -515,8 +515,8 @@ class WatchTests(LinkTestCase):
         locally"."""
         with self.network.cut(HERE, THERE):
             self.network.run(20.0)
-        troubles = [trouble for _, trouble in self.troubles if trouble]
-        self.assertEqual(troubles[0], "it does not answer any more")
+        problems = [problem for _, problem in self.problems if problem]
+        self.assertEqual(problems[0], "it does not answer any more")
 
     def test_short_disturbance(self) -> None:
         """After a short disturbance the connection stays open."""
@@ -551,10 +551,10 @@ class WatchTests(LinkTestCase):
         asked = self.link.call(Ping, {}, 5.0)
         self.link.disconnect("it is of no use")
         self.assertIsNone(self.link.connection)
-        self.assertEqual(self.link.trouble, "it is of no use")
+        self.assertEqual(self.link.problem, "it is of no use")
         self.network.run(0.02)
         self.failureResultOf(asked, NoAnswer)
-        self.assertEqual(self.link.trouble, "it is of no use")
+        self.assertEqual(self.link.problem, "it is of no use")
         self.network.run(0.5)
         self.assertIsNot(self.connected(), self.first)
         self.link.stop()
@@ -566,7 +566,7 @@ class WatchTests(LinkTestCase):
         """Listeners learn when a connection comes and goes."""
         changes: list[tuple[bool, str]] = []
         self.link.on_change(
-            lambda link: changes.append((link.connection is not None, link.trouble))
+            lambda link: changes.append((link.connection is not None, link.problem))
         )
         self.peer.connections[0].close()
         self.network.run(1.0)
@@ -755,11 +755,11 @@ class OtherTimesTests(LinkTestCase):
         self.link.start()
         with self.network.cut(HERE, THERE):
             self.network.run(0.21)
-            self.assertEqual(self.link.trouble, "the connection attempt timed out")
+            self.assertEqual(self.link.problem, "the connection attempt timed out")
         peer = Peer(self.there)
         peer.hello = lambda _: Deferred()
         self.network.run(0.6)
-        self.assertEqual(self.link.trouble, "no answer within 0.3 s")
+        self.assertEqual(self.link.problem, "no answer within 0.3 s")
         peer.hello = lambda _: NODE.arguments()
         self.network.run(0.6)
         self.connected()
@@ -843,7 +843,7 @@ class NameTests(LinkTestCase):
         Peer(self.there)
         self.link.start()
         self.network.run(5.0)
-        self.assertEqual(self.link.trouble, "its name cannot be resolved")
+        self.assertEqual(self.link.problem, "its name cannot be resolved")
         self.assertGreater(self.names.asked, 3)
         error = self.failureResultOf(self.link.call(Ping, {}, 1.0), KvtwistError).value
         self.assertEqual(
@@ -898,7 +898,7 @@ class NameTests(LinkTestCase):
         self.link.start()
         other.start()
         self.network.run(30.0)
-        self.assertEqual(self.link.trouble, "DNS has not answered for its name yet")
+        self.assertEqual(self.link.problem, "DNS has not answered for its name yet")
         self.assertEqual(self.names.asked, 1)
         self.names.unanswered.pop()()
         self.network.run(1.5)

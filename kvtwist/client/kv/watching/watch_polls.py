@@ -61,7 +61,7 @@ KINDS: Final[dict[int, Literal["put", "deleted", "expired"]]] = {
 
 
 @dataclass(slots=True)
-class _Trouble:
+class _Problem:
     """The leader of a partition was not found.
 
     :ivar deadline: when the program gets an error, on the clock `Polls._waited_seconds`.
@@ -101,7 +101,7 @@ class Polls:
         self._leaders, self._seconds = view.runner.leaders, view.runner.seconds
         self._has_begun = False
         self._idle: dict[int, None] = {}  # an ordered set: the partitions without a request
-        self._troubles: dict[int, _Trouble] = {}
+        self._problems: dict[int, _Problem] = {}
         self._working: dict[Deferred[Any], None] = {}
         self._parked: dict[Route, _Parked] = {}
         self._sources: dict[int, Route] = {}  # by partition, a follower that has more changes
@@ -142,8 +142,8 @@ class Polls:
         """Give the program the error of the backlog, if there is one. It may go on after that."""
         error, self._backlog.error = self._backlog.error, None
         if error is not None:
-            for number in self._troubles:
-                self._troubles[number] = _Trouble(
+            for number in self._problems:
+                self._problems[number] = _Problem(
                     self._waited_seconds() + self._view.timeout_seconds
                 )
             raise self._trace.named(error)
@@ -231,7 +231,7 @@ class Polls:
         for route, numbers in by_leader.items():
             numbers += self._withdraw(route)
             known = [revisions[number] for number in numbers] if is_complete else None
-            seconds = FIRST_WAIT_SECONDS if self._troubles.keys() & numbers else WAIT_SECONDS
+            seconds = FIRST_WAIT_SECONDS if self._problems.keys() & numbers else WAIT_SECONDS
             asking = self._ask(route, numbers, known, seconds if is_complete else ATTEMPT_SECONDS)
             if is_complete:
                 self._parked[route] = _Parked(asking, numbers, self._seconds())
@@ -244,8 +244,8 @@ class Polls:
             return ()
         del self._working[parked.asking]
         parked.asking.cancel()
-        for number in self._troubles.keys() & parked.numbers:
-            self._troubles[number].has_waited(self._seconds() - parked.began)
+        for number in self._problems.keys() & parked.numbers:
+            self._problems[number].has_waited(self._seconds() - parked.began)
         return parked.numbers
 
     def _ask(
@@ -315,7 +315,7 @@ class Polls:
         reached = {number: revision for number, revision in pairs if number in numbers}
         self._backlog.add(changes_of(answer), reached)
         for number in reached:
-            self._troubles.pop(number, None)
+            self._problems.pop(number, None)
         return reached
 
     def _look_for_leaders(
@@ -337,16 +337,16 @@ class Polls:
         for number in numbers:
             if asked is not None:
                 self._leaders.learn(self._leaders.partitions[number], asked, error)
-            trouble = self._troubles.get(number)
-            if trouble is None:
-                trouble = self._troubles[number] = _Trouble(now + timeout_seconds)
+            problem = self._problems.get(number)
+            if problem is None:
+                problem = self._problems[number] = _Problem(now + timeout_seconds)
             else:
-                trouble.has_waited(waited_seconds)
-            is_hopeless = not was_answered or trouble.paused_seconds >= timeout_seconds
-            is_over = is_over or (is_hopeless and trouble.deadline <= now)
-            trouble.paused_seconds += pause_seconds(trouble.attempts)
-            trouble.attempts += 1
-        attempts = max(self._troubles[number].attempts for number in numbers)
+                problem.has_waited(waited_seconds)
+            is_hopeless = not was_answered or problem.paused_seconds >= timeout_seconds
+            is_over = is_over or (is_hopeless and problem.deadline <= now)
+            problem.paused_seconds += pause_seconds(problem.attempts)
+            problem.attempts += 1
+        attempts = max(self._problems[number].attempts for number in numbers)
         self._trace.note_failure(attempts, numbers[0], asked, error)
         if is_over and self._readers:
             self._give_up(numbers[0], error)
@@ -385,8 +385,8 @@ class Polls:
         :raises Compacted: when all replicas that can be reached have forgotten them.
         """
         revision, may_have_them = self._backlog.fetched[number], False
-        trouble = self._troubles.get(number)
-        is_patient = trouble is None or trouble.searches < ABSENT_ATTEMPTS
+        problem = self._problems.get(number)
+        is_patient = problem is None or problem.searches < ABSENT_ATTEMPTS
         for member in self._leaders.partitions[number].replicas:
             if member.name == leader.member:
                 continue
@@ -430,7 +430,7 @@ class Polls:
             raise kvtwist_error(answer)
         if answer is None:
             self._look_for_leaders([number], compacted(), None, 0.0)
-            self._troubles[number].searches += 1
+            self._problems[number].searches += 1
         else:
             self._take(answer, [number])
 

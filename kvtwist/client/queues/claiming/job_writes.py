@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.operations import Condition, Delete, Get, Operation, Put
 from kvtwist.client.queues.claiming.claims import Claim
 from kvtwist.client.queues.enqueue import Commit
-from kvtwist.client.queues.model.failures import STORE_TROUBLE
+from kvtwist.client.queues.model.failures import STORE_PROBLEM
 from kvtwist.client.queues.model.layout import JOB, NOTE, Layout, id_of
 from kvtwist.client.queues.model.lifecycle import Move
 from kvtwist.client.queues.model.notes import LOST, read_note
@@ -97,7 +97,7 @@ class JobWrites:
                 if error.failures[0].key != claim.fence.key:
                     raise
                 fenced = error
-            except STORE_TROUBLE as error:
+            except STORE_PROBLEM as error:
                 self.unanswered += isinstance(error, OutcomeUnknown)
                 seconds = backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX)
                 has_time = kv.seconds() + seconds < end_seconds

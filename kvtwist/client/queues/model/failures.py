@@ -16,7 +16,7 @@ from kvtwist.client.recipes.outages import (
 )
 from kvtwist.errors import DiskFull, LockLost, ManyFailed
 
-STORE_TROUBLE: Final = (*OUTAGES, DiskFull)
+STORE_PROBLEM: Final = (*OUTAGES, DiskFull)
 _LIBRARIES: Final = ("kvtwist", "twisted", "asyncio")
 ERROR_CHARACTERS_MAX: Final = 1000
 LEAVES_MAX: Final = 5
@@ -88,7 +88,7 @@ def _event_of_leaf(error: BaseException, is_foreign: Callable[[BaseException], b
         return Event.FAILURE
     if is_exit(error):
         return Event.INTERRUPT
-    is_outage = error.is_outage if isinstance(error, LockLost) else isinstance(error, STORE_TROUBLE)
+    is_outage = error.is_outage if isinstance(error, LockLost) else isinstance(error, STORE_PROBLEM)
     return Event.OUTAGE if is_outage and not is_foreign(error) else Event.FAILURE
 
 

@@ -197,7 +197,7 @@ class Members:
         seconds: float = ANSWER_SECONDS,
     ) -> Body:
         """:param contact: only of a write."""
-        troubles, asked = [], [*self._members]
+        problems, asked = [], [*self._members]
         for member in asked:
             try:
                 async with self._turns:
@@ -209,11 +209,11 @@ class Members:
                 self.use_last(member)
                 raise
             except (Broken, EngineUnavailable) as error:
-                troubles.append(f"{member}: {error}")
+                problems.append(f"{member}: {error}")
                 self.use_last(member)
                 if isinstance(error, LeaderChanged) and asked.count(member) == 1:
                     asked.append(member)
-        raise EngineUnavailable(f"etcd does not work ({', '.join(troubles)})")
+        raise EngineUnavailable(f"etcd does not work ({', '.join(problems)})")
 
     async def _post(
         self,
