@@ -22,10 +22,10 @@ from twisted.python.failure import Failure
 
 from kvtwist import __version__
 from kvtwist.client.connections.connection_log import ConnectionLog
-from kvtwist.client.connections.detour import Detour
 from kvtwist.client.connections.expiry_warning import ExpiryWarning
 from kvtwist.client.connections.freezes import Freezes
 from kvtwist.client.connections.route import Route
+from kvtwist.client.connections.route_tunnel import RouteTunnel
 from kvtwist.client.log import Hook, Log
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.address import Address
@@ -186,8 +186,8 @@ class Links:
         return route
 
     def _make_route(self, link: Link, member: str = "") -> Route:
-        detour = Detour(self._reactor, link, self._relays, self._make_tunnel)
-        return Route(self._reactor, link, detour, member)
+        tunnel = RouteTunnel(self._reactor, link, self._relays, self._make_tunnel)
+        return Route(self._reactor, link, tunnel, member)
 
     def tls_context(self) -> SSLContext | None:
         """Return that of new connections; ``None`` if the client has no certificate."""
@@ -315,8 +315,8 @@ class Links:
         """*link* may have become quiet, or be heard again."""
         self.freezes.count()
         self._expiry.check(self.log, self.freezes.wall_seconds())
-        routes = (each for each in self._routes.values() if link in (each.direct, each.detour.link))
-        if link.is_quiet or any(each.via or each.detour.link for each in routes):
+        routes = (each for each in self._routes.values() if link in (each.direct, each.tunnel.link))
+        if link.is_quiet or any(each.via or each.tunnel.link for each in routes):
             self._choose_all()
         self.on_ping()
         self.check_calls(link)
@@ -373,7 +373,7 @@ class Links:
         self._connection_log.look_at(self.all())
         has_relays = self.followed is not None and not self.followed.engine
         for route in routes:
-            route.detour.need(route.member if has_relays and route.needs_tunnel else "")
+            route.tunnel.need(route.member if has_relays and route.needs_tunnel else "")
         for route in routes:
             route.notify()
 
@@ -393,7 +393,7 @@ class Links:
 
     def connected_links(self) -> list[Link]:
         """The links to any node of the cluster, even to one that the map does not have."""
-        tunnels = (each.detour.link for each in self._routes.values())
+        tunnels = (each.tunnel.link for each in self._routes.values())
         return [*self._relays(), *(each for each in tunnels if each and each.connection)]
 
     @property

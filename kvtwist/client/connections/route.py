@@ -4,7 +4,7 @@ A route takes the first of these links whose handshake has the member's name, a 
 
 1. the link to the member's address;
 2. the link to any other address: members have swapped theirs, or a load balancer is there;
-3. a tunnel through a node that the client reaches (`kvtwist.client.connections.detour`).
+3. a tunnel through a node that the client reaches (`kvtwist.client.connections.route_tunnel`).
 
 So a request for one member never goes to another. The first link keeps dialling, and the route
 returns to it as soon as it works.
@@ -18,7 +18,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, TimeoutError, fail, succeed
 from twisted.protocols import amp
 
-from kvtwist.client.connections.detour import Detour
+from kvtwist.client.connections.route_tunnel import RouteTunnel
 from kvtwist.errors import NotSent
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -41,11 +41,11 @@ class Route:
     :ivar kept: the route stays with this connection while it lasts, even if there is a better one.
     """
 
-    def __init__(self, reactor: Any, direct: Link, detour: Detour, member: str) -> None:
+    def __init__(self, reactor: Any, direct: Link, tunnel: RouteTunnel, member: str) -> None:
         self._reactor = reactor
         self.address = direct.address
         self.direct = self.link = direct
-        self.detour = detour
+        self.tunnel = tunnel
         self.member = member
         self._cluster_id = ""
         self.connection: Connection | None = None
@@ -57,7 +57,7 @@ class Route:
     def is_first_attempt(self) -> bool:
         """Whether the route has never had a connection, and a link has yet to fail."""
         is_over = self._was_connected or self._is_stopped
-        return not is_over and (self.direct.is_first_attempt or self.detour.is_first_attempt)
+        return not is_over and (self.direct.is_first_attempt or self.tunnel.is_first_attempt)
 
     @property
     def is_down(self) -> bool:
@@ -68,13 +68,13 @@ class Route:
         """Whether the route waits for DNS or for a relay, so nothing speaks against the member."""
         if self.connection is not None or self._is_stopped:
             return False
-        return self.direct.is_resolving or (self.detour.is_opening and not self._was_connected)
+        return self.direct.is_resolving or (self.tunnel.is_opening and not self._was_connected)
 
     @property
     def needs_tunnel(self) -> bool:
         """Whether the route is open, and no other link leads to the member."""
         is_cut = self.connection is None or self.link.is_quiet
-        return not self._is_stopped and (is_cut or self.link is self.detour.link)
+        return not self._is_stopped and (is_cut or self.link is self.tunnel.link)
 
     @property
     def problem(self) -> str:
@@ -93,13 +93,13 @@ class Route:
         """The address that the client has dialled, if it is not the member's; else empty."""
         if self.link is self.direct:
             return ""
-        return str(self.detour.relay if self.link is self.detour.link else self.link.address)
+        return str(self.tunnel.relay if self.link is self.tunnel.link else self.link.address)
 
     def move(self, direct: Link) -> None:
         """Follow the member to the address of *direct*."""
         self.address, self.direct = direct.address, direct
         self._was_connected = self.connection is not None
-        self.detour.move(direct)
+        self.tunnel.move(direct)
 
     def choose(self, others: Iterable[Link], cluster_id: str) -> None:
         """Take the best link to the member. Call this after each change of a link or of the map.
@@ -115,7 +115,7 @@ class Route:
         # A backup needs its `kept` connection, because the node ties its views to that connection.
         if self.kept is None or self.kept is not self.link.connection or not self._fits(self.link):
             # An anonymous route means whichever node is at its address, so it borrows no link.
-            links = [self.direct, *others, self.detour.link] if self.member else []
+            links = [self.direct, *others, self.tunnel.link] if self.member else []
             fitting = [each for each in links if each and self._fits(each)]
             self.link = min(fitting, key=lambda each: each.is_quiet, default=self.direct)
         # The default link may lead to another node, which must get no request for this member.
@@ -176,20 +176,20 @@ class Route:
     def stop(self) -> Deferred[None]:
         """End the route for good. Fires when its tunnel is closed."""
         self._is_stopped, self.connection = True, None
-        stopping = self.detour.stop()
+        stopping = self.tunnel.stop()
         self.notify()
         return stopping
 
     def release(self, is_inherited: bool) -> None:
         """As `Link.release`."""
         self._is_stopped, self.connection = True, None
-        if self.detour.link is not None:
-            self.detour.link.release(is_inherited)
+        if self.tunnel.link is not None:
+            self.tunnel.link.release(is_inherited)
 
     def not_sent(self) -> NotSent:
         """The error for a request while there is no connection."""
         why = self.problem or "connection lost"
-        direct, tunnel = self.direct, self.detour.link
+        direct, tunnel = self.direct, self.tunnel.link
         is_greeting = direct.is_first_attempt and direct.was_accepted
         is_mute = is_greeting or direct.is_mute or (tunnel is not None and tunnel.is_mute)
         kind = Unresolved if self.is_resolving else Mute if is_mute else NotSent

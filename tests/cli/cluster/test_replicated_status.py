@@ -12,7 +12,7 @@ from kvtwist import __version__
 from kvtwist.cli.cluster import ring as cluster_commands
 from kvtwist.cli.cluster.status import status
 from kvtwist.cli.show import Printer
-from kvtwist.client.connections.detour import Detour
+from kvtwist.client.connections.route_tunnel import RouteTunnel
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, group_of
 from kvtwist.core.rights import Kind
@@ -219,7 +219,7 @@ class StatusTests(ReplicatedTestCase):
         """If a node has no connection for kvcli, but the other nodes reach it, the partitions that
         it leads are available. If it is killed, they are not, until another node leads them."""
         self.put("a")
-        self.patch(Detour, "need", lambda *_: None)  # as if the nodes did not relay
+        self.patch(RouteTunnel, "need", lambda *_: None)  # as if the nodes did not relay
         with self.cluster.network.cut("10.0.1.2", ip_of(3)):
             self.cluster.run(2.0)
             (short,) = self.problems()

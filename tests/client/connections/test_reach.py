@@ -245,11 +245,11 @@ class LostMembersTests(ReachCase):
             route.direct.disconnect("for a test")
         self.cluster.run(0.5)
         for route in links.all():
-            route.detour.stop()
+            route.tunnel.stop()
         closing = links.all()[0].when_changed(1.0).addCallback(lambda _: client.close())
         links._choose(links.all())
         self.result(closing)
-        self.assertEqual([route.detour.link for route in links.all()], [None] * 3)
+        self.assertEqual([route.tunnel.link for route in links.all()], [None] * 3)
 
     def test_a_short_timeout_ends_no_connection(self):
         self.found(MemoryCluster(1, partitions=1))
@@ -505,7 +505,7 @@ class MoveTests(ReachCase):
         self.assert_works(client)
         relay, agreed = client._kv.links.to(names[0]).direct, Deferred()
         relay.call = lambda *_: agreed
-        finding = Deferred.fromCoroutine(client._kv.links.to(names[1]).detour._find_relay())
+        finding = Deferred.fromCoroutine(client._kv.links.to(names[1]).tunnel._find_relay())
         relay.disconnect("for a test")
         agreed.callback({})
         self.assertEqual(self.result(finding), Address(ip_of(1), PORT))

@@ -8,7 +8,7 @@ from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
-from kvtwist.client.connections.detour import Detour
+from kvtwist.client.connections.route_tunnel import RouteTunnel
 from kvtwist.errors import OutcomeUnknown
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.amp.boxes import BoxLimits, BoxReader, write_box
@@ -62,7 +62,7 @@ class HeartbeatTests(SynchronousTestCase):
 
     def connected(self) -> Client:
         """A client with a connection to node-1 only, and no tunnel."""
-        self.patch(Detour, "need", lambda *_: None)
+        self.patch(RouteTunnel, "need", lambda *_: None)
         client = self.cluster.client(1, timeout_seconds=30.0)
         self.enterContext(self.network.cut(CLIENT_IP, ip_of(2)))
         self.network.result_of(client.get(self.key))

@@ -38,7 +38,7 @@ MakeTunnel: TypeAlias = Callable[[Address, str, Callable[[], Awaitable[Address]]
 """Makes a link to a member, from its address, its name, and a function that finds a relay."""
 
 
-class Detour:
+class RouteTunnel:
     """The tunnel of one route.
 
     :param direct: the link to the member's address.
