@@ -96,7 +96,7 @@ class NodeCalls:
         a remembered `KeyLocked`, or else `Overloaded`, or else `Unavailable`.
 
         An attempt may take all the time, because the size of its answer is unknown. It ends earlier
-        if it is recalled (`kvtwist.client.sending.leaders`).
+        if it is rerouted (`kvtwist.client.sending.leaders`).
         """
         deadline = self._seconds() + timeout_seconds
         results: dict[int, _Result] = {}
@@ -293,7 +293,7 @@ class NodeCalls:
         node may lead. After the answer, `Status` gets the address that the client has dialled, and
         a first partition map is passed to `Maps`.
 
-        :param partitions: which the node is expected to lead, so that the request can be recalled.
+        :param partitions: which the node is expected to lead, so that the request can be rerouted.
         """
         if route.is_first_attempt or route.is_resolving:
             deadline = self._seconds() + seconds

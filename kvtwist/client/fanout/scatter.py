@@ -336,7 +336,7 @@ class Scatter:
             # A part's `refusals` for overload do not show that the timeout was too short.
             doublings = max([part.failures - part.refusals for part in box])
             seconds = retries.attempt_seconds(doublings, left, work, seconds, window.pace())
-            # These partitions let the request be recalled to a new leader. A stale read needs no
+            # These partitions let the request be rerouted to a new leader. A stale read needs no
             # leader.
             numbers = [part.partition.number for part in box if not self.is_stale]
             if failures and self.has_results and route.link.is_busy:

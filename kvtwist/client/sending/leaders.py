@@ -8,7 +8,7 @@ A stale read can go to any replica. The client draws one for each partition, and
 it fails. So a program rarely sees an older value than before.
 
 Long polls, pages and large requests have long timeouts. If their node is silent or late, the client
-asks another one. It *recalls* them if that names a new leader, or a tunnel reaches the old one.
+asks another one. It *reroutes* them if that names a new leader, or a tunnel reaches the old one.
 They stay with a node that can forward them.
 """
 
@@ -183,7 +183,7 @@ class LeaderGuesses:
         """Ask other nodes whether the calls that are stuck on *link* have a better way.
 
         Under overload, most checks are skipped. Otherwise this method chooses a *witness* for the
-        partitions of the stuck calls: another node, whose map `_recall` fetches.
+        partitions of the stuck calls: another node, whose map `_reroute` fetches.
         """
         # A map costs a node as much as many requests, so asking would feed an overload.
         if any(each.is_busy for each in self.links.connected_links()):
@@ -204,9 +204,9 @@ class LeaderGuesses:
             if asked and witnesses.keys().isdisjoint(asked):
                 witnesses[links.draw(asked)] = None
         for witness in witnesses:
-            Deferred.fromCoroutine(self._recall(link, witness)).addErrback(log_if_bug)
+            Deferred.fromCoroutine(self._reroute(link, witness)).addErrback(log_if_bug)
 
-    async def _recall(self, link: Link, witness: Link) -> None:
+    async def _reroute(self, link: Link, witness: Link) -> None:
         """Fail the stuck calls of *link* that have a better way, so that they are retried there.
 
         1. The map of *witness* names the leaders. A partition is *reached* if another link, which
@@ -224,7 +224,7 @@ class LeaderGuesses:
         # Each gateway says that it leads, so another gateway's name shows no move.
         moved = {at for at in reached if there and led[at] != there.name and not found.engine}
         if there and moved and not link.silence.is_noted and there.name not in found.suspects:
-            # A node that is not cut off forwards the call, and a recall would make the outcome
+            # A node that is not cut off forwards the call, and a reroute would make the outcome
             # unknown. The node counts as cut off only if it is a replica and knows no leader, since
             # only replicas know the leader.
             own, member = (await self.maps.ask(link)).leaders, found.member(there.name)
@@ -235,7 +235,7 @@ class LeaderGuesses:
             if not better.isdisjoint(call.partitions):
                 error = NoAnswer("no answer, and there is another way to the leader")
                 error.is_overtaken = True  # so that it is held against no other link
-                link.recall(call, error)
+                link.reroute(call, error)
 
 
 def _is_other(link: Link, stuck: Link) -> bool:

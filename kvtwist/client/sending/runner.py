@@ -554,7 +554,7 @@ class RequestRunner:
     def _plan_long_attempt(
         self, request: Request, left_seconds: float, pace: retries.Pace | None, is_node_busy: bool
     ) -> float:
-        """Let the attempt be recalled from a silent node, and return its timeout."""
+        """Let the attempt be rerouted from a silent node, and return its timeout."""
         if not request.is_stale:
             request.partitions = (self.leaders.locate(request.key).number,)
         work, before = request.work_seconds, request.timeout_seconds - GRACE_SECONDS

@@ -306,7 +306,7 @@ class CallsInFlight:
         if self._end(call.tag) is not None:
             self._withdraw((call.tag,))
 
-    def recall(self, call: Call, error: KvtwistError) -> None:
+    def reroute(self, call: Call, error: KvtwistError) -> None:
         """Fail *call* before its time is up, if it is in flight here."""
         if self._calls.get(call.tag) is call:
             is_unsent = bool(self._withdraw((call.tag,)))

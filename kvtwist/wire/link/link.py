@@ -309,10 +309,10 @@ class Link:
         """The requests in flight."""
         return [] if self.connection is None else self.connection.calls_in_flight.all()
 
-    def recall(self, call: Call, error: KvtwistError) -> None:
+    def reroute(self, call: Call, error: KvtwistError) -> None:
         """Fail the attempt of *call*, if it is still in flight here."""
         if self.connection is not None:
-            self.connection.calls_in_flight.recall(call, error)
+            self.connection.calls_in_flight.reroute(call, error)
 
     def _not_sent(self) -> NotSent:
         why = self.problem or "connection lost"

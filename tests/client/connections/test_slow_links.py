@@ -33,7 +33,7 @@ class SlowLinkTests(SynchronousTestCase):
         self.patch(Connection, "send", counted)
         return counts
 
-    def test_an_upload_is_not_recalled_again_and_again(self):
+    def test_an_upload_is_not_rerouted_again_and_again(self):
         network, peers = Gateways(2).network, [f"{ip_of(at)}:{PORT}" for at in (1, 2)]
         kv = Client(network.host(CLIENT_IP), peers, insecure=True, timeout_seconds=20)
         network.result_of(kv.put("key", ""))

@@ -14,7 +14,7 @@ class CutOffNodeTests(BusyCase):
         self.put("a", "1")
         partition = self.client._kv.runner.leaders.locate(b"a")
         busy, call = partition.route, self.client.with_timeout(1).get("a")
-        busy.link.recall(call, Unavailable("there is no leader"))
+        busy.link.reroute(call, Unavailable("there is no leader"))
         self.assertIsNot(partition.route, busy)
         self.assertEqual(self.result(call).value, b"1")
 

@@ -25,7 +25,7 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 
 PARKED_SECONDS: Final = 30.0
-"""How long one request waits on a node. If the node freezes, it is recalled earlier."""
+"""How long one request waits on a node. If the node freezes, it is rerouted earlier."""
 EARLY_SECONDS: Final = 1.0
 """A request that ends earlier without a change was refused. The next one comes after a pause."""
 
