@@ -18,8 +18,8 @@ from kvtwist.node.membership.join import Join, Rejoin
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.membership.versions import MemberVersions
-from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.responders import Reports
 from kvtwist.node.observing.holds import Holds
@@ -71,7 +71,7 @@ def assemble(
     events, handshakes, seconds = shared.events, shared.handshakes, shared.seconds
 
     # The other members.
-    witness = Witness(
+    rollback_detector = RollbackDetector(
         cluster,
         handshakes,
         None if cluster.rolled_back else directory,
@@ -83,16 +83,16 @@ def assemble(
         seconds,
     )
     peers: Peers = shared.peers(
-        lambda: revocations.added_to(witness.handshake()), witness.check_peer
+        lambda: revocations.added_to(rollback_detector.handshake()), rollback_detector.check_peer
     )
     peers.on_handshake = revocations.greeted
-    peers.on_change(witness.clones.link_changed)
+    peers.on_change(rollback_detector.clones.link_changed)
     versions = MemberVersions(cluster, peers, handshakes.support)
     start_count = directory.record.start_count
     liveness = NodeLiveness(
         config.name, cluster.me.identity, start_count, events, seconds, environment.random
     )
-    transport = RaftTransport(config.name, peers, events, liveness, witness, seconds)
+    transport = RaftTransport(config.name, peers, events, liveness, rollback_detector, seconds)
 
     # The replicas, and the control plane.
     host: ReplicaHost = ReplicaHost(
@@ -101,7 +101,7 @@ def assemble(
         storage=storage,
         transport=transport,
         liveness=liveness,
-        witness=witness,
+        rollback_detector=rollback_detector,
         write_batch=shared.write_batch,
         on_fatal_error=environment.on_fatal_error,
         seconds=seconds,
@@ -152,10 +152,10 @@ def assemble(
 
     admission = shared.admission(peers)
     greeter = MemberGreeter(
-        cluster, handshakes, admission, liveness, witness, transport, revocations
+        cluster, handshakes, admission, liveness, rollback_detector, transport, revocations
     )
     reports = DurableReports(
-        host, store, liveness, witness, coordinator, events, environment.wall_seconds
+        host, store, liveness, rollback_detector, coordinator, events, environment.wall_seconds
     )
     return Assembly(
         place=str(config.data_dir),

@@ -41,8 +41,8 @@ from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.membership.versions import MemberVersions
-from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.log import compaction
 from kvtwist.node.replication.messaging.transport import RaftTransport
@@ -102,7 +102,9 @@ class Writer:
         )
         nonce = random.getrandbits(64)
         callbacks = say, peers.check, lambda _: None, time.monotonic
-        witness = Witness(self._cluster, handshakes, directory, nonce, (), *callbacks)
+        rollback_detector = RollbackDetector(
+            self._cluster, handshakes, directory, nonce, (), *callbacks
+        )
         shared = {
             "storage": Storage(directory, store),
             "liveness": liveness,
@@ -111,12 +113,12 @@ class Writer:
             "on_fatal_error": self._failed,
             "seconds": time.monotonic,
         }
-        transport = RaftTransport(NAME, peers, events, liveness, witness, time.monotonic)
+        transport = RaftTransport(NAME, peers, events, liveness, rollback_detector, time.monotonic)
         self._host = host = ReplicaHost(
             self._clock,
             NAME,
             transport=transport,
-            witness=witness,
+            rollback_detector=rollback_detector,
             write_batch=WriteBatch(),
             random=random.random,
             history=NodeHistory(0),

@@ -182,8 +182,8 @@ class LeaderGuesses:
     def _check_calls(self, link: Link) -> None:
         """Ask other nodes whether the calls that are stuck on *link* have a better way.
 
-        Under overload, most checks are skipped. Otherwise this method chooses a *witness* for the
-        partitions of the stuck calls: another node, whose map `_reroute` fetches.
+        Under overload, most checks are skipped. Otherwise this method chooses a *map_source* for
+        the partitions of the stuck calls: another node, whose map `_reroute` fetches.
         """
         # A map costs a node as much as many requests, so asking would feed an overload.
         if any(each.is_busy for each in self.links.connected_links()):
@@ -191,7 +191,7 @@ class LeaderGuesses:
             if not link.is_quiet or self._seconds() < self._next_busy_check:
                 return
             self._next_busy_check = self._seconds() + BUSY_CHECK_SECONDS
-        links, witnesses = self.links, dict[Link, None]()
+        links, map_sources = self.links, dict[Link, None]()
         numbers = set[int]().union(*[call.partitions for call in self._stuck(link)])
         for row in dict.fromkeys([self.partitions[number].replicas for number in numbers]):
             others = [each for each in links.connected_links() if _is_other(each, link)]
@@ -199,24 +199,24 @@ class LeaderGuesses:
             # Only the replicas of a partition know its leader. If none is connected, as with
             # gateways, any other node will do.
             asked = [each for each in replicas if each in others] or others
-            # One map covers all partitions, so a witness that is chosen already serves this row
+            # One map covers all partitions, so a map source that is chosen already serves this row
             # too.
-            if asked and witnesses.keys().isdisjoint(asked):
-                witnesses[links.draw(asked)] = None
-        for witness in witnesses:
-            Deferred.fromCoroutine(self._reroute(link, witness)).addErrback(log_if_bug)
+            if asked and map_sources.keys().isdisjoint(asked):
+                map_sources[links.draw(asked)] = None
+        for map_source in map_sources:
+            Deferred.fromCoroutine(self._reroute(link, map_source)).addErrback(log_if_bug)
 
-    async def _reroute(self, link: Link, witness: Link) -> None:
+    async def _reroute(self, link: Link, map_source: Link) -> None:
         """Fail the stuck calls of *link* that have a better way, so that they are retried there.
 
-        1. The map of *witness* names the leaders. A partition is *reached* if another link, which
-           is not silent, leads to its leader.
+        1. The map of *map_source* names the leaders. A partition is *reached* if another link,
+           which is not silent, leads to its leader.
         2. A reached partition has *moved* if its leader is not the node at *link*. If that node
            seems healthy, it keeps the calls that it can forward.
         3. A silent link loses the calls of all reached partitions. Any other link loses only the
            calls whose partition has moved.
         """
-        found, there = self.maps.install(await self.maps.ask(witness)), link.handshake
+        found, there = self.maps.install(await self.maps.ask(map_source)), link.handshake
         routes = self.links.all()
         names = {each.member for each in routes if each.connection and _is_other(each.link, link)}
         led = {at: each.name for at, each in enumerate(found.leaders) if each}

@@ -131,7 +131,7 @@ class ReplicaProblem:
     :ivar member: empty if the problem is `PLANNED` or `DISK_LOST`.
     :ivar entries: the number of missing entries, if it is behind.
     :ivar is_stopped: whether it has stopped by an error, so that a new one replaces it.
-    :ivar witness: for `Cause.UNHEARD`, the leader, unless other members confirm its view.
+    :ivar reporter: for `Cause.UNHEARD`, the leader, unless other members confirm its view.
     """
 
     member: str
@@ -139,7 +139,7 @@ class ReplicaProblem:
     entries: int = 0
     is_stopped: bool = field(default=False, compare=False)
     cause: Cause = field(default=Cause.OTHER, compare=False)
-    witness: str = field(default="", compare=False)
+    reporter: str = field(default="", compare=False)
 
     @property
     def ends_by_itself(self) -> bool:
@@ -604,7 +604,7 @@ def _follows(status: ReplicaStatus, leader: ReplicaStatus) -> bool:
 
 
 def _absence(
-    health: ReplicaHealth, unreachable: Mapping[str, str], witness: str = ""
+    health: ReplicaHealth, unreachable: Mapping[str, str], reporter: str = ""
 ) -> ReplicaProblem:
     name = health.member
     if name in unreachable:
@@ -613,8 +613,8 @@ def _absence(
         return ReplicaProblem(name, "has no replica of it")
     if health.status.stopped:
         return ReplicaProblem(name, f"{NEW}, because {health.status.stopped}", is_stopped=True)
-    why = f"{UNHEARD} {witness}" if witness else UNHEARD
-    return ReplicaProblem(name, why, cause=Cause.UNHEARD, witness=witness)
+    why = f"{UNHEARD} {reporter}" if reporter else UNHEARD
+    return ReplicaProblem(name, why, cause=Cause.UNHEARD, reporter=reporter)
 
 
 # -- many partitions --------------------------------------------------------------------------

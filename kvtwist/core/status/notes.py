@@ -76,7 +76,7 @@ def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str
 
 def distance_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     """:param answers: the status of each member."""
-    for name, leaders in _witnesses(answers, "distant"):
+    for name, leaders in _reporters(answers, "distant"):
         link = "" if len(leaders) > 1 else "check the link between them, and "
         yield (
             f"{name} is too far from a majority to get leaderships from {names(leaders)}: {link}"
@@ -86,7 +86,7 @@ def distance_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
 
 def flapping_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     """:param answers: the status of each member."""
-    for name, leaders in _witnesses(answers, "flapping"):
+    for name, leaders in _reporters(answers, "flapping"):
         fact = f"{name} gets no leaderships, because it falls silent again and again"
         if len(leaders) > 1:
             yield f"{fact}: it restarts or pauses, or the network loses or delays its packets"
@@ -97,13 +97,13 @@ def flapping_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
             )
 
 
-def _witnesses(answers: Mapping[str, Mapping[str, Any]], field: str) -> list[tuple[str, list[str]]]:
+def _reporters(answers: Mapping[str, Mapping[str, Any]], field: str) -> list[tuple[str, list[str]]]:
     """Return each member that answers list in *field*, with the members that list it. A single
-    witness may have the bad link itself."""
+    reporter may have the bad link itself."""
     found: dict[str, list[str]] = {}
-    for witness, answer in answers.items():
+    for reporter, answer in answers.items():
         for name in answer.get(field) or ():
-            found.setdefault(name, []).append(witness)
+            found.setdefault(name, []).append(reporter)
     return sorted(found.items())
 
 

@@ -41,14 +41,14 @@ class Explanation:
     """What the statements of several nodes mean together.
 
     :ivar silent: nodes that no longer say anything.
-    :ivar witness: the only node that does not hear the silent ones, if there is no other node.
+    :ivar reporter: the only node that does not hear the silent ones, if there is no other node.
     :ivar islands: groups of nodes that hear each other, but no node outside of their group.
     :ivar rest: the nodes that are neither silent nor on an island. Empty if no node hears another.
     :ivar gaps: pairs of nodes that do not hear each other, although others hear both.
     """
 
     silent: tuple[str, ...] = ()
-    witness: str = ""
+    reporter: str = ""
     islands: tuple[tuple[str, ...], ...] = ()
     rest: tuple[str, ...] = ()
     gaps: tuple[tuple[str, str], ...] = ()
@@ -85,7 +85,7 @@ def explain(statements: Collection[Statement], nodes: Collection[str]) -> Explan
         )
     return Explanation(
         silent=tuple(sorted(silent)),
-        witness=living[0] if len(living) == 1 and len(silent) > 1 else "",
+        reporter=living[0] if len(living) == 1 and len(silent) > 1 else "",
         rest=tuple(living),
         gaps=tuple(sorted((min(pair), max(pair)) for pair in broken)),
     )
@@ -153,8 +153,8 @@ class Break(Episode):
             sentences.append(f"{names(stopped)} {has} stopped, because {it_was} asked to.")
         if silent:
             is_silent = f"{names(silent)} {'is' if len(silent) == 1 else 'are'} silent"
-            is_alone = meaning.witness and len(lost) == len(meaning.silent)
-            head = f"{meaning.witness} hears no other node: " if is_alone else ""
+            is_alone = meaning.reporter and len(lost) == len(meaning.silent)
+            head = f"{meaning.reporter} hears no other node: " if is_alone else ""
             sentences.append(f"{head}{is_silent}.{self._led(silent)}")
         sentences += self._cuts()
         return " ".join(sentences)

@@ -10,7 +10,7 @@ from kvtwist.core.controller.slow_links import LinkReport
 from kvtwist.core.status.metrics import HISTOGRAM, Metric, gauge
 from kvtwist.node.events import COUNT_SECONDS, NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
-from kvtwist.node.membership.witness import Witness
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.recovery import InDoubt
@@ -30,13 +30,13 @@ class DurableReports:
         host: ReplicaHost,
         store: Store,
         liveness: NodeLiveness,
-        witness: Witness,
+        rollback_detector: RollbackDetector,
         coordinator: Coordinator,
         events: NodeEvents,
         wall_seconds: Callable[[], float],
     ) -> None:
         self.in_doubt = coordinator.in_doubt
-        self._witness = witness
+        self._rollback_detector = rollback_detector
         self._host = host
         self._store = store
         self._liveness = liveness
@@ -59,8 +59,8 @@ class DurableReports:
                 }
                 for name, view in self._liveness.views().items()
             ],
-            "diverged": self._witness.diverged_members() or None,
-            "clones": self._witness.clones.refused() or None,
+            "diverged": self._rollback_detector.diverged_members() or None,
+            "clones": self._rollback_detector.clones.refused() or None,
             "in_doubt": _oldest(self.in_doubt()) or None,
             "free_bytes": space.free_bytes if space.capacity_bytes else None,
             "free_bytes_min": space.reserve_bytes or None,
@@ -81,8 +81,8 @@ class DurableReports:
 
         A supposed clone counts, because it may be the only witness of a real rollback.
         """
-        clones = (str(each["name"]) for each in self._witness.clones.refused())
-        return {*self._witness.diverged_members(), *clones}
+        clones = (str(each["name"]) for each in self._rollback_detector.clones.refused())
+        return {*self._rollback_detector.diverged_members(), *clones}
 
     def syncs(self) -> list[int]:
         return [*self._store.syncs.counts]

@@ -53,8 +53,8 @@ class NotesTests(SynchronousTestCase):
                 self.assertEqual(notes_of(cluster.settle()), expected, (replicas, number))
 
 
-class WitnessTests(SynchronousTestCase):
-    """One witness may have the bad link itself. Several agree on a node."""
+class ReporterTests(SynchronousTestCase):
+    """One reporter may have the bad link itself. Several agree on a node."""
 
     def test_flapping(self) -> None:
         answer = {"flapping": ["c"]}

@@ -12,7 +12,7 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.node.membership.join import Join
-from kvtwist.node.membership.witness import Witness
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.storage.directory import read_rolled_back
 from kvtwist.storage.offline.check import check_view
 from kvtwist.testing.disk import Disk
@@ -112,7 +112,7 @@ class HealthyClusterTests(RollbackCase):
 
     def test_members_without_lineages(self) -> None:
         """Even without them, the heartbeats of leaders show what the node has lost."""
-        self.patch(Witness, "_compare", lambda *_: None)
+        self.patch(RollbackDetector, "_compare", lambda *_: None)
         self.cluster.crash(2)
         self.cluster.run(2.0)
         self.restart(2)

@@ -6,7 +6,7 @@ from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.lineage import Run, served_id
 from kvtwist.storage.engine import Batch
 from tests.durable import DurableCase
-from tests.node.replication.groups import lone_witness
+from tests.node.replication.groups import lone_rollback_detector
 
 
 class GuardTests(DurableCase):
@@ -22,10 +22,10 @@ class GuardTests(DurableCase):
         self.assertEqual(self.get("k"), b"v")
 
     def test_a_served_run_within_that_of_a_clone_is_not_stored(self):
-        witness = lone_witness(1)
-        witness._first = witness._numbered = 5
-        key, of_clone = served_id(witness._me), (Run(99, 3, 8),)
-        witness._adopt(key, of_clone)
-        witness.synced(witness.number_sync(Batch()))
-        witness.served()
-        self.assertEqual(lineage.decode(witness.take_news()), {key: of_clone})
+        rollback_detector = lone_rollback_detector(1)
+        rollback_detector._first = rollback_detector._numbered = 5
+        key, of_clone = served_id(rollback_detector._me), (Run(99, 3, 8),)
+        rollback_detector._adopt(key, of_clone)
+        rollback_detector.synced(rollback_detector.number_sync(Batch()))
+        rollback_detector.served()
+        self.assertEqual(lineage.decode(rollback_detector.take_news()), {key: of_clone})

@@ -29,7 +29,7 @@ from kvtwist.errors import KvtwistError, NoAnswer, NotSent, Refused
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
-from kvtwist.node.membership.witness import Witness
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.replication.driving.lagging_followers import LaggingFollowers
 from kvtwist.node.replication.driving.multiraft import MultiRaft
 from kvtwist.node.replication.driving.replica import Replica
@@ -136,12 +136,12 @@ def _unexpected(evidence: str) -> None:
     raise AssertionError(f"no disk was rolled back, but {evidence}")
 
 
-def lone_witness(number: int) -> Witness:
-    """The witness of a node that belongs to no cluster, and so compares no lineages."""
+def lone_rollback_detector(number: int) -> RollbackDetector:
+    """The rollback detector of a node that belongs to no cluster, and so compares no lineages."""
     me = Member(f"node-{number}", f"{number:032x}", Address("127.0.0.1", 1))
     cluster = Cluster(me, (), BootstrapRules(me, (), ClusterSettings(durable=True)))
     callbacks = _unexpected, lambda: None, lambda _: None, lambda: 0.0
-    return Witness(cluster, Handshakes(cluster, 0), None, number, (), *callbacks)
+    return RollbackDetector(cluster, Handshakes(cluster, 0), None, number, (), *callbacks)
 
 
 class GroupNode:
@@ -159,7 +159,7 @@ class GroupNode:
             self.host,
             self.store,
             FakeTransport(),
-            lone_witness(number),
+            lone_rollback_detector(number),
             WriteBatch(),
             self._make,
             self._failed,

@@ -31,7 +31,7 @@ from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.handshake import Handshake
-from tests.node.replication.groups import lone_witness
+from tests.node.replication.groups import lone_rollback_detector
 
 NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = tuple(
@@ -112,7 +112,7 @@ class TransportCase(SynchronousTestCase):
             cast(Any, self.peers),
             self.events,
             self.liveness,
-            lone_witness(0),
+            lone_rollback_detector(0),
             self.clock.seconds,
         )
         self.came: list[tuple[int, Message]] = []

@@ -18,7 +18,7 @@ from kvtwist.node.controller import reconfiguration
 from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.membership.witness import Witness
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.partitions.callbacks import ReadCallback
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.multiraft import MultiRaft
@@ -58,13 +58,13 @@ def watched(inspector: Inspector) -> Iterator[None]:
 
 def _watch_verdicts(patch: Patch, inspector: Inspector) -> None:
     def made(before: Any) -> Any:
-        def rolled_back(self: Witness, evidence: str) -> None:
+        def rolled_back(self: RollbackDetector, evidence: str) -> None:
             inspector.demoted(self._cluster.me.name, evidence)
             before(self, evidence)
 
         return rolled_back
 
-    patch.replace(Witness, "rolled_back", made)
+    patch.replace(RollbackDetector, "rolled_back", made)
 
 
 def _watch_replicas(patch: Patch, inspector: Inspector) -> None:

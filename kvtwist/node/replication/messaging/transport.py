@@ -15,7 +15,7 @@ dropped. Messages may get lost: a message that cannot be sent now is not kept. O
 wait for room on a connection (`kvtwist.node.replication.messaging.bulk_lane`).
 
 After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
-them may know that its directory is an old copy (`kvtwist.node.membership.witness`).
+them may know that its directory is an old copy (`kvtwist.node.membership.rollback_detector`).
 
 `kvtwist.node.membership.liveness` learns from here which members send messages, and whose ports are
 closed.
@@ -40,7 +40,7 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
-from kvtwist.node.membership.witness import Witness
+from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.replication.messaging.bulk_lane import HUGE_BYTES, BulkLane, is_large
 from kvtwist.node.replication.messaging.grace import Grace
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
@@ -114,14 +114,14 @@ class RaftTransport:
         peers: Peers,
         events: NodeEvents,
         liveness: NodeLiveness,
-        witness: Witness,
+        rollback_detector: RollbackDetector,
         seconds: Callable[[], float],
     ) -> None:
         self._seconds = seconds
         self._name = name
         self._events = events
         self._liveness = liveness
-        self._witness = witness
+        self._rollback_detector = rollback_detector
         self.has_tried_all = False
         self._peers_of_node = peers
         self._peers: dict[str, _Peer] = {}
@@ -304,7 +304,7 @@ class RaftTransport:
                 # Until it has tried all members, this node ignores Raft messages, so it cannot
                 # lead.
                 "willing": self.is_willing and self.has_tried_all,
-                "lineages": news or self._witness.own or None,
+                "lineages": news or self._rollback_detector.own or None,
                 "room": None if items else self.room_bytes,
             }
             # The room for cleanups matters only once ordinary writes have none.
@@ -377,13 +377,13 @@ class RaftTransport:
 
     def _accepts(self, connection: Connection, lineages: bytes | None = None) -> bool:
         assert connection.handshake is not None
-        is_accepted = self._witness.accepts(connection.handshake, lineages)
-        if self._witness.has_urgent_news:
+        is_accepted = self._rollback_detector.accepts(connection.handshake, lineages)
+        if self._rollback_detector.has_urgent_news:
             self._send_news()  # before anything that relies on it
         return is_accepted
 
     def _send_news(self) -> None:
-        if news := self._witness.take_news():
+        if news := self._rollback_detector.take_news():
             for peer in self._peers.values():
                 self._send(peer, peer.control, [], news)
 

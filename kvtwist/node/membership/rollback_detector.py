@@ -53,7 +53,7 @@ class Divergence(NamedTuple):
     why: str
 
 
-class Witness:
+class RollbackDetector:
     """What one node knows of the lineages of all data directories.
 
     :param directory: of this node; ``None`` if it is an old copy.
