@@ -7,7 +7,7 @@ cluster, the database has the map of that cluster, too.
 Other nodes know a voter by its identity, not by its name or address. So two nodes must never use
 the same identity, and a directory must never go back to an earlier state (R11, S7). The watermarks
 show if only the database did. Other members notice if the whole directory did
-(`kvtwist.core.cluster.lineage`).
+(`kvtwist.core.cluster.sync_history`).
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from typing import Any
 
 from twisted.logger import Logger
 
-from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster import sync_history
 from kvtwist.core.cluster.accusations import Peer
 from kvtwist.core.cluster.bootstrap import POLICY_TAG
-from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
+from kvtwist.core.cluster.sync_history import SyncHistory
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.cluster.version_floor import floor_of, with_floor
 from kvtwist.core.raft import Restored
@@ -37,11 +37,11 @@ from kvtwist.storage.layout import (
     ACCUSATION,
     DIVERGED,
     FORMAT,
-    LINEAGE,
     MAP,
     NODE,
     ROLLED_BACK,
     STORE,
+    SYNC_HISTORY,
 )
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.states import remove_group
@@ -141,7 +141,7 @@ class DataDirectory:
 
     :ivar topology: the map of the cluster when the directory was opened; ``None`` if the node did
         not belong to one.
-    :ivar lineages: those that the node knew then, by identity.
+    :ivar sync_histories: those that the node knew then, by identity.
     :ivar diverged: the members that it refused then, by identity, each with the reason.
     :ivar accusers: the peers whose accusations were undecided then.
     :ivar rolled_back: ``None`` unless the directory is known to be an old copy.
@@ -164,7 +164,7 @@ class DataDirectory:
             self.record = read_node(self.engine, path) or NodeRecord(name, new_identity)
             self._check_name(name)
             self.topology = read_map(self.engine)
-            self.lineages = read_lineages(self.engine)
+            self.sync_histories = read_sync_histories(self.engine)
             diverged = _by_identity(self.engine, DIVERGED)
             self.diverged = {identity: why.decode() for identity, why in diverged.items()}
             self.accusers = read_accusers(self.engine)
@@ -224,7 +224,7 @@ class DataDirectory:
                 for id in topology.stored_ids(group):
                     remove_group(batch, id)
             batch.delete(ROLLED_BACK)
-            for kind in (LINEAGE, DIVERGED):
+            for kind in (SYNC_HISTORY, DIVERGED):
                 batch.delete_range(kind, kind + b"\xff")
             record = replace(record, identity=self.rolled_back.identity, restored=None)
         self._save(record, batch)
@@ -426,12 +426,12 @@ def read_rolled_back(view: EngineView) -> RolledBack | None:
     return None if frame is None else RolledBack(**json.loads(decode_frame(ROLLED_BACK, frame)))
 
 
-def read_lineages(engine: Engine) -> dict[str, Lineage]:
-    """Return all lineages that the node knows, by identity.
+def read_sync_histories(engine: Engine) -> dict[str, SyncHistory]:
+    """Return all sync histories that the node knows, by identity.
 
     :raises StoreDamaged: one is damaged.
     """
-    return lineage.decode(b"".join(_by_identity(engine, LINEAGE).values()))
+    return sync_history.decode(b"".join(_by_identity(engine, SYNC_HISTORY).values()))
 
 
 def read_accusers(engine: Engine) -> list[Peer]:
@@ -446,9 +446,9 @@ def _by_identity(engine: Engine, kind: bytes) -> dict[str, bytes]:
     }
 
 
-def put_lineage(batch: Batch, identity: str, table: bytes) -> None:
-    """:param table: has only the lineage of *identity*. An empty one deletes it."""
-    _put_or_delete(batch, LINEAGE + identity.encode(), table)
+def put_sync_history(batch: Batch, identity: str, table: bytes) -> None:
+    """:param table: has only the sync history of *identity*. An empty one deletes it."""
+    _put_or_delete(batch, SYNC_HISTORY + identity.encode(), table)
 
 
 def put_diverged(batch: Batch, identity: str, why: str) -> None:

@@ -17,8 +17,8 @@ bytes, big-endian::
     d group data_version key             a record
     x group data_version time key        a record that expires at that time
     t group data_version name            an item of `kvtwist.core.state.transactions`
-    0xFF L identity                      the lineage of a data directory
-                                         (`kvtwist.core.cluster.lineage`)
+    0xFF L identity                      the sync history of a data directory
+                                         (`kvtwist.core.cluster.sync_history`)
     0xFF M identity                      that member has diverged from this node, and why
     0xFF M ! identity                    that member's accusation keeps this node from voting
     0xFF R                               the directory is an old copy, and waits to be replaced
@@ -56,7 +56,7 @@ ANSWER: Final = b"a"
 RECORD: Final = b"d"
 DUE: Final = b"x"
 TRANSACTION: Final = b"t"
-LINEAGE: Final = b"\xffL"
+SYNC_HISTORY: Final = b"\xffL"
 DIVERGED: Final = b"\xffM"
 ACCUSATION: Final = DIVERGED + b"!"
 ROLLED_BACK: Final = b"\xffR"

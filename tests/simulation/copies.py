@@ -28,7 +28,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.address import Address
-from kvtwist.core.cluster.lineage import RUNS_MAX
+from kvtwist.core.cluster.sync_history import RUNS_MAX
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import KvtwistError
 from kvtwist.testing.disk import Disk
@@ -56,7 +56,7 @@ class Past(NamedTuple):
     :ivar rehearsal: the members whose copies have run together in another network.
     :ivar rehearsal_writes: whether a client has written there.
     :ivar after_write: `POWER_CUT` if each stop from then on loses what was not synced. `RESTARTS`
-        if the cluster restarts without a write, more often than a lineage has runs.
+        if the cluster restarts without a write, more often than a sync history has runs.
     """
 
     directories: tuple[str, ...]

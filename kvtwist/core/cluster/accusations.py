@@ -2,9 +2,9 @@
 
 The peer has seen a sync that this directory lacks, or it knows another version of some member's
 directory. It may be the witness of a rollback. Or it is a *clone*: it runs from a copy of a
-member's directory, and has run with copies of others. Lineages (`kvtwist.core.cluster.lineage`)
-show that two histories have forked, but not which one is the copy. So a ruling depends on what each
-history has to lose.
+member's directory, and has run with copies of others. Sync histories
+(`kvtwist.core.cluster.sync_history`) show that two histories have forked, but not which one is the
+copy. So a ruling depends on what each history has to lose.
 
 An accusation is *undisputed* if the rollback of this one directory explains it. So the accuser must
 not lack syncs of its own directory, or contradict those of a majority of the members. A history has
@@ -29,10 +29,10 @@ from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from kvtwist.core.cluster import lineage
-from kvtwist.core.cluster.lineage import (
+from kvtwist.core.cluster import sync_history
+from kvtwist.core.cluster.sync_history import (
     RUNS_MAX,
-    Lineage,
+    SyncHistory,
     contradicts,
     has_worked_since_fork,
     is_behind,
@@ -54,24 +54,24 @@ class Ruling(Enum):
 class Peer(NamedTuple):
     """A node that claims to be a member.
 
-    :ivar told: the lineages that it knows, by identity.
+    :ivar told: the sync histories that it knows, by identity.
     :ivar accusation: the id of its undecided accusation, if it has one.
     """
 
     name: str
     identity: str
     address: str
-    told: Mapping[str, Lineage]
+    told: Mapping[str, SyncHistory]
     accusation: str = ""
 
     def encode(self) -> str:
-        table = b64encode(lineage.encode(self.told)).decode()
+        table = b64encode(sync_history.encode(self.told)).decode()
         return json.dumps([self.name, self.identity, self.address, table, self.accusation])
 
     @classmethod
     def decode(cls, text: str) -> Peer:
         name, identity, address, table, accusation = json.loads(text)
-        return cls(name, identity, address, lineage.decode(b64decode(table)), accusation)
+        return cls(name, identity, address, sync_history.decode(b64decode(table)), accusation)
 
 
 class History(NamedTuple):
@@ -79,13 +79,13 @@ class History(NamedTuple):
 
     :ivar me: the identity of that node.
     :ivar members: the identities of all members.
-    :ivar known: the lineages, by identity.
+    :ivar known: the sync histories, by identity.
     :ivar running: the directories whose last known run has not ended.
     """
 
     me: str
     members: Collection[str]
-    known: Mapping[str, Lineage]
+    known: Mapping[str, SyncHistory]
     running: Collection[str]
 
     def is_behind(self, peer: Peer) -> bool:
@@ -103,10 +103,10 @@ class History(NamedTuple):
         pairs = ((each, peer.told.get(each, ())) for each in self.members)
         return {each for each, told in pairs if contradicts(self._compared(each, peer), told)}
 
-    def _compared(self, identity: str, peer: Peer) -> Lineage:
-        """A lineage has only the latest runs, so all that *peer* knows may come after ours. Our
-        last run is then no predecessor of those if it still goes on. It may have ended unnoticed,
-        so that only counts against a peer that says that this node is behind."""
+    def _compared(self, identity: str, peer: Peer) -> SyncHistory:
+        """A sync history has only the latest runs, so all that *peer* knows may come after ours.
+        Our last run is then no predecessor of those if it still goes on. It may have ended
+        unnoticed, so that only counts against a peer that says that this node is behind."""
         own, told = self.known.get(identity, ()), peer.told.get(identity, ())
         goes_on = identity in self.running and identity != peer.identity
         has_gap = len(told) == RUNS_MAX and told[0].first > last_sync(own)

@@ -1,5 +1,5 @@
 """What status says about data directories that were rolled back
-(`kvtwist.core.cluster.lineage`)."""
+(`kvtwist.core.cluster.sync_history`)."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
-"""Detects data directories that were rolled back, by their lineages
-(`kvtwist.core.cluster.lineage`).
+"""Detects data directories that were rolled back, by their sync histories
+(`kvtwist.core.cluster.sync_history`).
 
-Members send each other the lineages that they know: all of them in `Hello`, their own with each
-Raft message, and those that have changed once a second. Nothing is announced before it is durable,
-so a crash never looks like a rollback.
+Members send each other the sync histories that they know: all of them in `Hello`, their own with
+each Raft message, and those that have changed once a second. Nothing is announced before it is
+durable, so a crash never looks like a rollback.
 
 Rule 1. A node whose own directory is behind what any member has seen of it was **rolled back**. It
 takes no part in Raft any more, and replaces itself (`kvtwist.node.membership.join.Rejoin`).
 
-Rule 2. Two nodes that know contradicting lineages of a directory have **diverged**: each has relied
-on another version of it, so each may have committed entries that the other lacks. They refuse each
-other. So neither overwrites the other's data, and both keep it for ``kvcli salvage``.
+Rule 2. Two nodes that know contradicting sync histories of a directory have **diverged**: each has
+relied on another version of it, so each may have committed entries that the other lacks. They
+refuse each other. So neither overwrites the other's data, and both keep it for ``kvcli salvage``.
 
 Rule 3. Otherwise a node adopts what it is told. So evidence reaches members that were away.
 
@@ -29,14 +29,20 @@ from typing import NamedTuple
 from twisted.logger import Logger
 
 from kvtwist.core.address import Address
-from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster import sync_history
 from kvtwist.core.cluster.accusations import Peer
-from kvtwist.core.cluster.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run, served_id
+from kvtwist.core.cluster.sync_history import (
+    NUMBER_BYTES,
+    SYNC_HISTORIES_MAX,
+    Run,
+    SyncHistory,
+    served_id,
+)
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.node.membership.clones import CloneCheck
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
-from kvtwist.storage.directory import DataDirectory, put_diverged, put_lineage
+from kvtwist.storage.directory import DataDirectory, put_diverged, put_sync_history
 from kvtwist.storage.engine import Batch
 from kvtwist.wire.handshake import Handshake
 
@@ -54,7 +60,7 @@ class Divergence(NamedTuple):
 
 
 class RollbackDetector:
-    """What one node knows of the lineages of all data directories.
+    """What one node knows of the sync histories of all data directories.
 
     :param directory: of this node; ``None`` if it is an old copy.
     :param nonce: a random number of at most 64 bits, new for each process.
@@ -92,14 +98,14 @@ class RollbackDetector:
         self._on_refusing = on_refusing
         self._sync = sync
         self._me = cluster.me.identity
-        self._others = {**directory.lineages} if directory else {}
+        self._others = {**directory.sync_histories} if directory else {}
         self._earlier_runs = self._others.pop(self._me, ())
         self._nonce = nonce
-        self._numbered = self._durable = lineage.last_sync(self._earlier_runs)
+        self._numbered = self._durable = sync_history.last_sync(self._earlier_runs)
         self._first = self._numbered + 1
         run = (Run(nonce, self._first, 0),)
         self._own_head = _head(self._me, run)
-        self._stored_head = _head(self._me, (*self._earlier_runs, *run)[-lineage.RUNS_MAX :])
+        self._stored_head = _head(self._me, (*self._earlier_runs, *run)[-sync_history.RUNS_MAX :])
         self._heads: dict[str, bytes] = {}  # of the runs that members have last sent of themselves
         self._unread: dict[str, bytes] = {}  # later tables with these heads
         self._unsaved: dict[str, None] = {}
@@ -111,9 +117,10 @@ class RollbackDetector:
         self.diverged = {identity: Divergence(0, why) for identity, why in stored.items()}
         self._unsaved_verdicts: dict[str, None] = {}
         self.has_urgent_news = False
-        # The ends of the served runs show a fork in them, even after the lineage has dropped them.
+        # The ends of the served runs show a fork in them, even after the sync history has dropped
+        # them.
         served = self._others.get(served_id(self._me), ())
-        ended = tuple(each for each in self._earlier_runs if lineage.is_known(each, served))
+        ended = tuple(each for each in self._earlier_runs if sync_history.is_known(each, served))
         self._adopt(served_id(self._me), ended)
 
     # -- the disk -------------------------------------------------------------------------------
@@ -121,7 +128,7 @@ class RollbackDetector:
     def number_sync(self, batch: Batch) -> int:
         """Put the next number into a batch that will be synced. Returns it for `synced`."""
         self._numbered += 1
-        put_lineage(batch, self._me, self._stored_head + self._numbered.to_bytes(NUMBER_BYTES))
+        put_sync_history(batch, self._me, self._stored_head + self._numbered.to_bytes(NUMBER_BYTES))
         return self._numbered
 
     def synced(self, number: int) -> None:
@@ -135,13 +142,13 @@ class RollbackDetector:
             self._adopt(served_id(self._me), (Run(self._nonce, self._first, self._first),))
 
     def collect(self, batch: Batch) -> None:
-        """Put into *batch* what has changed in the lineages of other directories."""
+        """Put into *batch* what has changed in the sync histories of other directories."""
         self._read_unread()
         self.clones.collect(batch)
         unsaved, self._unsaved = self._unsaved, {}
         for identity in unsaved:
-            table = lineage.encode({identity: self._others.get(identity, ())})
-            put_lineage(batch, identity, table)
+            table = sync_history.encode({identity: self._others.get(identity, ())})
+            put_sync_history(batch, identity, table)
         verdicts, self._unsaved_verdicts = self._unsaved_verdicts, {}
         for identity in verdicts:
             divergence = self.diverged.get(identity)
@@ -153,20 +160,22 @@ class RollbackDetector:
         self._unsaved_verdicts |= dict.fromkeys(self.diverged)
         self.clones.save_again()
 
-    def _own_lineage(self) -> Lineage:
+    def _own_sync_history(self) -> SyncHistory:
         if self._durable < self._first:
             return self._earlier_runs
-        return lineage.merged(self._earlier_runs, (Run(self._nonce, self._first, self._durable),))
+        return sync_history.merged(
+            self._earlier_runs, (Run(self._nonce, self._first, self._durable),)
+        )
 
     # -- handshakes -----------------------------------------------------------------------------
 
     def handshake(self) -> Handshake:
         """This node's `Hello` for other nodes."""
-        return replace(self._handshakes.own(), lineages=lineage.encode(self._known()))
+        return replace(self._handshakes.own(), lineages=sync_history.encode(self._known()))
 
-    def _known(self) -> dict[str, Lineage]:
+    def _known(self) -> dict[str, SyncHistory]:
         self._read_unread()
-        return {**self._others, self._me: self._own_lineage()}
+        return {**self._others, self._me: self._own_sync_history()}
 
     def _running(self) -> set[str]:
         """A member sends only the run of its present process with its Raft messages."""
@@ -178,7 +187,7 @@ class RollbackDetector:
         """Refuse a node of a cloned cluster. Call it before `greeted`. A node that the map lacks is
         not refused here, but may accuse this one.
 
-        :raises MalformedRequest: when its lineages cannot be decoded.
+        :raises MalformedRequest: when its sync histories cannot be decoded.
         """
         if self._cluster.has_member(theirs):
             return self.clones.refusal(_peer(theirs))
@@ -207,13 +216,13 @@ class RollbackDetector:
         other run must get no number, because an old copy's would make intact members diverge.
         """
         seen = accuser.told.get(self._me, ())
-        self._sync(lineage.is_known(Run(self._nonce, self._first, 0), seen))
+        self._sync(sync_history.is_known(Run(self._nonce, self._first, 0), seen))
         self._on_refusing()
 
     def greeted(self, theirs: Handshake) -> None:
         """A program has just sent `Hello`.
 
-        :raises MalformedRequest: when its lineages cannot be decoded.
+        :raises MalformedRequest: when its sync histories cannot be decoded.
         """
         before = self.diverged.get(theirs.identity)
         if self._cluster.has_member(theirs):
@@ -224,7 +233,7 @@ class RollbackDetector:
 
     def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
         """As `Handshakes.check_peer`. Clones and diverged members are refused, too. A node that
-        abstains refuses all members, after it has compared their lineages."""
+        abstains refuses all members, after it has compared their sync histories."""
         is_member = self._cluster.has_member(theirs)
         try:
             if refusal := self.clone_refusal(theirs):
@@ -254,9 +263,9 @@ class RollbackDetector:
     # -- Raft messages --------------------------------------------------------------------------
 
     def take_news(self) -> bytes:
-        """The table of the other lineages that have changed since the last call."""
+        """The table of the other sync histories that have changed since the last call."""
         news, self._news, self.has_urgent_news = self._news, {}, False
-        return lineage.encode({each: self._others.get(each, ()) for each in news})
+        return sync_history.encode({each: self._others.get(each, ()) for each in news})
 
     def accepts(self, theirs: Handshake, table: bytes | None = None) -> bool:
         """Whether Raft messages of a member count. They came with this *table*.
@@ -282,12 +291,12 @@ class RollbackDetector:
     def _compare(self, theirs: Handshake, data: bytes) -> None:
         table = _decoded(data)
         self._read_unread()
-        if lineage.is_behind(self._own_lineage(), table.pop(self._me, ())):
+        if sync_history.is_behind(self._own_sync_history(), table.pop(self._me, ())):
             self.rolled_back(f"{theirs.name} has seen a later state of it")
         if self.is_rolled_back or theirs.identity in self.diverged:
             return
         for identity, told in table.items():
-            if lineage.contradicts(self._others.get(identity, ()), told):
+            if sync_history.contradicts(self._others.get(identity, ()), told):
                 self._diverge(theirs, identity)
                 return
         for identity, told in table.items():
@@ -304,11 +313,11 @@ class RollbackDetector:
             if is_latest and last > known[-1].last:
                 self._adopt(identity, (known[-1]._replace(last=last),))
 
-    def _adopt(self, identity: str, told: Lineage) -> None:
+    def _adopt(self, identity: str, told: SyncHistory) -> None:
         known = self._others.get(identity, ())
-        if lineage.contradicts(known, told):  # a member may have passed on the run of a clone
+        if sync_history.contradicts(known, told):  # a member may have passed on the run of a clone
             return
-        both = lineage.merged(known, told)
+        both = sync_history.merged(known, told)
         if both == known or not (known or self._make_room(identity)):
             return
         self._others[identity] = both
@@ -317,8 +326,8 @@ class RollbackDetector:
 
     def _make_room(self, identity: str) -> bool:
         """Former members are remembered as long as possible: a node that returns may have relied on
-        another version of their directories. The members' own lineages always have room."""
-        if len(self._others) < LINEAGES_MAX - 1:
+        another version of their directories. The members' own sync histories always have room."""
+        if len(self._others) < SYNC_HISTORIES_MAX - 1:
             return True
         members = {each.identity for each in self._cluster.founded().members}
         served = {*map(served_id, members)}
@@ -351,13 +360,13 @@ def _peer(theirs: Handshake) -> Peer:
     return Peer(theirs.name, theirs.identity, theirs.address, _decoded(theirs.lineages))
 
 
-def _decoded(table: bytes) -> dict[str, Lineage]:
+def _decoded(table: bytes) -> dict[str, SyncHistory]:
     try:
-        return lineage.decode(table)
+        return sync_history.decode(table)
     except ValueError as error:
         raise MalformedRequest(str(error)) from None
 
 
-def _head(identity: str, runs: Lineage) -> bytes:
-    """The table of one lineage, without the number of its last sync."""
-    return lineage.encode({identity: runs})[:-NUMBER_BYTES]
+def _head(identity: str, runs: SyncHistory) -> bytes:
+    """The table of one sync history, without the number of its last sync."""
+    return sync_history.encode({identity: runs})[:-NUMBER_BYTES]

@@ -22,7 +22,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TypeAlias
 
-from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster import sync_history
 from kvtwist.core.cluster.groups import SHARED, partition_of_group
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, EntryKind, HardState
@@ -67,7 +67,7 @@ _NAMES = {
     layout.RECORD: "record",
     layout.DUE: "expiry",
     layout.TRANSACTION: "transaction",
-    layout.LINEAGE[:1]: "lineage",
+    layout.SYNC_HISTORY[:1]: "lineage",
 }
 
 
@@ -305,7 +305,7 @@ def _pairs(view: EngineView, report: Report) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _group_in(key: bytes) -> int | None:
-    return group_of(key) if len(key) > 8 and key < layout.LINEAGE else None
+    return group_of(key) if len(key) > 8 and key < layout.SYNC_HISTORY else None
 
 
 def _boundaries(view: EngineView) -> list[bytes]:
@@ -346,8 +346,8 @@ class _Walk:
         try:
             if key in (layout.STORE, layout.NODE, layout.MAP):
                 return  # `_check_directory` reads them
-            if key.startswith(layout.LINEAGE):
-                lineage.decode(decode_frame(key, frame))
+            if key.startswith(layout.SYNC_HISTORY):
+                sync_history.decode(decode_frame(key, frame))
                 return
             if key == layout.ROLLED_BACK or key.startswith(layout.DIVERGED):
                 decode_frame(key, frame)

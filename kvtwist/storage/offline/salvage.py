@@ -34,9 +34,9 @@ from typing import BinaryIO, NamedTuple, TypeAlias
 
 from kvtwist import __version__
 from kvtwist.core.cluster.groups import FIRST_GENERATION, META, group_of
-from kvtwist.core.cluster.lineage import Lineage, contradicts, is_behind
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.policy import Policy
+from kvtwist.core.cluster.sync_history import SyncHistory, contradicts, is_behind
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
@@ -52,10 +52,10 @@ from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupHeader, BackupWriter
 from kvtwist.storage.directory import (
     check_format,
-    read_lineages,
     read_map,
     read_node,
     read_rolled_back,
+    read_sync_histories,
     watermark_of,
 )
 from kvtwist.storage.engine import Engine
@@ -133,7 +133,7 @@ class Disk(NamedTuple):
     :ivar name: of its node.
     :ivar topology: its map of the cluster.
     :ivar marks: its watermarks; ``None`` if they cannot be read.
-    :ivar lineages: of itself and of other directories, by identity.
+    :ivar sync_histories: of itself and of other directories, by identity.
     :ivar is_rolled_back: whether its node has found that it is an old copy.
     :ivar revoked: its file of revocations.
     :ivar written_ms: the time of its last write; 0 if unknown.
@@ -145,7 +145,7 @@ class Disk(NamedTuple):
     topology: Topology
     marks: Mapping[int, Watermark] | None
     identity: str
-    lineages: Mapping[str, Lineage]
+    sync_histories: Mapping[str, SyncHistory]
     is_rolled_back: bool
     revoked: frozenset[str] = frozenset()
     written_ms: int = 0
@@ -161,8 +161,8 @@ def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None)
     record, topology = read_node(engine, path), read_map(engine)
     if record is None or topology is None:
         raise ConfigurationError(f"{path} belongs to no cluster: leave it out")
-    lineages, is_old = read_lineages(engine), read_rolled_back(engine) is not None
-    return Disk(path, engine, record.name, topology, marks, record.identity, lineages, is_old)
+    sync_histories, is_old = read_sync_histories(engine), read_rolled_back(engine) is not None
+    return Disk(path, engine, record.name, topology, marks, record.identity, sync_histories, is_old)
 
 
 def _open_disk(path: Path, stack: ExitStack, warn: Warn) -> Disk:
@@ -210,9 +210,12 @@ def _latest_map(disks: Sequence[Disk]) -> Topology:
     return max((disk.topology for disk in disks), key=lambda each: each.epoch)
 
 
-def _check_lineages(disks: Sequence[Disk]) -> None:
+def _check_sync_histories(disks: Sequence[Disk]) -> None:
     for one, other in combinations(disks, 2):
-        if any(contradicts(each, other.lineages.get(id, ())) for id, each in one.lineages.items()):
+        if any(
+            contradicts(each, other.sync_histories.get(id, ()))
+            for id, each in one.sync_histories.items()
+        ):
             raise ConfigurationError(
                 f"{one.path} and {other.path} have diverged, because a node ran from an old copy "
                 "of its directory: each may have writes that the other lacks. Salvage them "
@@ -221,9 +224,9 @@ def _check_lineages(disks: Sequence[Disk]) -> None:
 
 
 def _is_old_copy(disk: Disk, disks: Sequence[Disk]) -> bool:
-    own = disk.lineages.get(disk.identity, ())
+    own = disk.sync_histories.get(disk.identity, ())
     return disk.is_rolled_back or any(
-        is_behind(own, each.lineages.get(disk.identity, ())) for each in disks
+        is_behind(own, each.sync_histories.get(disk.identity, ())) for each in disks
     )
 
 
@@ -346,7 +349,7 @@ class Salvage:
     def __init__(self, disks: Sequence[Disk], warn: Warn, watch: Watch) -> None:
         self._disks = disks
         self._topology = _latest_map(disks)
-        _check_lineages(disks)
+        _check_sync_histories(disks)
         self._is_old_copy = [_is_old_copy(each, disks) for each in disks]
         self._warn = warn
         self._watch = watch

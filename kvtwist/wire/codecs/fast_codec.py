@@ -79,7 +79,7 @@ _RAFT: Final = _name(COMMAND) + _name(RAFT) + _name(b"cluster") + bytes((0, CLUS
 _MESSAGES: Final = _name(b"messages")
 _WILLING: Final = _name(b"willing") + _name(b"True")
 _UNWILLING: Final = _name(b"willing") + _name(b"False")
-_LINEAGES: Final = _name(b"lineages")
+_SYNC_HISTORIES: Final = _name(b"lineages")
 
 # The length of a short value is below 256. So its first byte is 0, and is compared with the name.
 _ASK_SHORT: Final = _name(ASK) + b"\0"
@@ -99,7 +99,7 @@ _TO_VALUE: Final = len(_VALUE) + 2
 _TO_REQUEST_ID: Final = len(_REQUEST_ID)
 _TO_CLUSTER: Final = len(_RAFT)
 _TO_MESSAGES: Final = len(_MESSAGES) + 2
-_TO_LINEAGES: Final = len(_LINEAGES) + 2
+_TO_SYNC_HISTORIES: Final = len(_SYNC_HISTORIES) + 2
 assert len(_GET) == len(_PUT)
 _NAME_BYTES: Final = len(GET)
 
@@ -277,10 +277,12 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
         end = messages_end + len(_UNWILLING)
         if stream[messages_end:end] != _UNWILLING:
             return None
-    lineages, lineages_at = None, end + _TO_LINEAGES
-    if stream[end : lineages_at - 2] == _LINEAGES and lineages_at <= len(stream):
-        end = lineages_at + (stream[lineages_at - 2] << 8 | stream[lineages_at - 1])
-        lineages = stream[lineages_at:end]
+    sync_histories, sync_histories_at = None, end + _TO_SYNC_HISTORIES
+    if stream[end : sync_histories_at - 2] == _SYNC_HISTORIES and sync_histories_at <= len(stream):
+        end = sync_histories_at + (
+            stream[sync_histories_at - 2] << 8 | stream[sync_histories_at - 1]
+        )
+        sync_histories = stream[sync_histories_at:end]
     if stream[end : end + 2] != _END:
         return None
     messages = stream[messages_at:messages_end]
@@ -288,7 +290,7 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
         "cluster": stream[cluster_at:cluster_end],
         "messages": messages,
         "willing": is_willing,
-        "lineages": lineages,
+        "lineages": sync_histories,
         "room": None,
         "busy": None,
         "cleanup_room": None,

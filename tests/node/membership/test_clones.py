@@ -10,10 +10,15 @@ from twisted.logger import LogLevel
 from kvtwist.cli.files.backup_source import require_one_cluster
 from kvtwist.client.operations import Put
 from kvtwist.core.address import Address
-from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster import sync_history
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, Unavailable, VersionMismatch
-from kvtwist.storage.directory import put_lineage, read_accusers, read_lineages, read_rolled_back
+from kvtwist.storage.directory import (
+    put_sync_history,
+    read_accusers,
+    read_rolled_back,
+    read_sync_histories,
+)
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.offline.check import check_view
 from kvtwist.wire.survey import Survey
@@ -120,7 +125,7 @@ class CloneTests(CloneCase):
         self.assert_refused(at(13))
 
     def test_at_the_address_of_its_namesake(self):
-        """Only two of the copies have run, and only the clone's own lineage gives it away."""
+        """Only two of the copies have run, and only the clone's own sync history gives it away."""
         self.cluster.crash(1)
         self.rehearse(1, 3)
         self.work()
@@ -200,7 +205,7 @@ class CloneTests(CloneCase):
         self.start_clone(3, listen=at(3))
         self.assert_refused(at(3))
 
-    def test_clones_whose_lineages_no_longer_reach_the_fork(self):
+    def test_clones_whose_sync_histories_no_longer_reach_the_fork(self):
         self.rehearse(restarts=9)
         self.work()
         self.cluster.crash(3)
@@ -272,7 +277,7 @@ class CloneTests(CloneCase):
 
 
 class SyncTests(CloneCase):
-    """What it costs to keep the lineages durable."""
+    """What it costs to keep the sync histories durable."""
 
     def syncs(self):
         return sum(each.counts["syncs"] for each in self.cluster.disks.values())
@@ -297,14 +302,14 @@ class ServedRunTests(CloneCase):
         for number in ALL:
             self.cluster.crash(number, kept=1000)
         disk, batch = self.cluster.disks[1], Batch()
-        key, stored = lineage.served_id(me), read_lineages(disk.synced)
-        last = lineage.last_sync(stored[me])
-        served = (*stored[key], lineage.Run(7, last, last))
-        put_lineage(batch, key, lineage.encode({key: served}))
+        key, stored = sync_history.served_id(me), read_sync_histories(disk.synced)
+        last = sync_history.last_sync(stored[me])
+        served = (*stored[key], sync_history.Run(7, last, last))
+        put_sync_history(batch, key, sync_history.encode({key: served}))
         disk.synced.commit(batch, sync=True)
         self.cluster.start_node(1)
         self.cluster.run(0.5)
-        self.assertEqual(read_lineages(disk.synced)[key], served)
+        self.assertEqual(read_sync_histories(disk.synced)[key], served)
 
 
 class RealRollbackTests(CloneCase):
@@ -481,7 +486,7 @@ class UnacceptedWitnessTests(CloneCase):
 class SoundMemberTests(CloneCase):
     groups = "one"
 
-    def test_it_has_missed_more_restarts_than_a_lineage_has(self):
+    def test_it_has_missed_more_restarts_than_a_sync_history_has(self):
         """It has last heard node-2 in a run without a write, and meets node-3 first."""
         for number in (2, 1, 3):  # the elections make node-2 sync
             self.cluster.crash(number, kept=1000)

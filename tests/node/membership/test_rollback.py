@@ -110,7 +110,7 @@ class HealthyClusterTests(RollbackCase):
         self.roll_back(2, waiting)
         self.assert_rebuilt(2, new)
 
-    def test_members_without_lineages(self) -> None:
+    def test_members_without_sync_histories(self) -> None:
         """Even without them, the heartbeats of leaders show what the node has lost."""
         self.patch(RollbackDetector, "_compare", lambda *_: None)
         self.cluster.crash(2)

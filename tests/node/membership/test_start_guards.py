@@ -2,8 +2,8 @@
 
 from twisted.logger import capturedLogs, formatEvent
 
-from kvtwist.core.cluster import lineage
-from kvtwist.core.cluster.lineage import Run, served_id
+from kvtwist.core.cluster import sync_history
+from kvtwist.core.cluster.sync_history import Run, served_id
 from kvtwist.storage.engine import Batch
 from tests.durable import DurableCase
 from tests.node.replication.groups import lone_rollback_detector
@@ -28,4 +28,4 @@ class GuardTests(DurableCase):
         rollback_detector._adopt(key, of_clone)
         rollback_detector.synced(rollback_detector.number_sync(Batch()))
         rollback_detector.served()
-        self.assertEqual(lineage.decode(rollback_detector.take_news()), {key: of_clone})
+        self.assertEqual(sync_history.decode(rollback_detector.take_news()), {key: of_clone})

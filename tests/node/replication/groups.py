@@ -137,7 +137,8 @@ def _unexpected(evidence: str) -> None:
 
 
 def lone_rollback_detector(number: int) -> RollbackDetector:
-    """The rollback detector of a node that belongs to no cluster, and so compares no lineages."""
+    """The rollback detector of a node that belongs to no cluster, and so compares no sync
+    histories."""
     me = Member(f"node-{number}", f"{number:032x}", Address("127.0.0.1", 1))
     cluster = Cluster(me, (), BootstrapRules(me, (), ClusterSettings(durable=True)))
     callbacks = _unexpected, lambda: None, lambda _: None, lambda: 0.0

@@ -15,8 +15,8 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.protocols import amp
 
 from kvtwist.core.address import Address
-from kvtwist.core.cluster import lineage
-from kvtwist.storage.directory import read_lineages
+from kvtwist.core.cluster import sync_history
+from kvtwist.storage.directory import read_sync_histories
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
 from kvtwist.testing.network import Network, NetworkQuality
@@ -77,7 +77,7 @@ class Clone:
         later: Callable[[float, Callable[[], None]], None],
     ) -> None:
         self._hello = hello
-        self._told = lineage.decode(hello.lineages)
+        self._told = sync_history.decode(hello.lineages)
         self._host = network.boot(CLONE_IP)
         self._random = network.random
         self._machines = machines
@@ -113,14 +113,17 @@ class Clone:
         """It may claim its namesake's address once the member's disk has evidence against it."""
         hello, known, start_count = (
             self._hello,
-            read_lineages(machine.disk.synced),
+            read_sync_histories(machine.disk.synced),
             machine.start_count,
         )
         identity = self._inspector.ledger.identity_on_disk(machine.name) or ""
-        if not lineage.is_behind(known.get(identity, ()), self._told.get(identity, ())):
+        if not sync_history.is_behind(known.get(identity, ()), self._told.get(identity, ())):
             return
         told = self._told.get(hello.identity, ())
-        if lineage.contradicts(told, known.get(hello.identity, ())) and self._random.random() < 0.5:
+        if (
+            sync_history.contradicts(told, known.get(hello.identity, ()))
+            and self._random.random() < 0.5
+        ):
             namesake = next(each for each in self._machines if each.name == hello.name)
             hello = replace(hello, address=str(namesake.address))
 

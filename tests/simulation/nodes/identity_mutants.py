@@ -33,7 +33,7 @@ FOUND_BY = {
     "accusation_is_forgotten": f"{_COPIES}.test_an_old_majority",
     "own_syncs_are_work": f"{_COPIES}.test_an_old_majority",
     "refusal_is_no_evidence": f"{_COPIES}.test_old_copies_that_have_moved",
-    "lineages_are_not_synced": f"{_COPIES}.test_a_power_cut_keeps_the_evidence",
+    "sync_histories_are_not_persisted": f"{_COPIES}.test_a_power_cut_keeps_the_evidence",
     "join_address_decides": f"{_CLONES}.JoinLineTests.test_it_returns_as_a_cluster_of_its_own",
 }
 
@@ -121,9 +121,9 @@ def refusal_is_no_evidence(patch: Patch) -> None:
 
 
 @mutant
-def lineages_are_not_synced(patch: Patch) -> None:
+def sync_histories_are_not_persisted(patch: Patch) -> None:
     """A power cut in a quiet cluster erases what the members know of each other."""
-    patch.replace(MultiRaft, "_sync_lineages", _NEVER)
+    patch.replace(MultiRaft, "_persist_sync_histories", _NEVER)
 
 
 @mutant

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from random import Random
 
-from kvtwist.core.cluster.lineage import is_behind
-from kvtwist.storage.directory import read_lineages, read_map
+from kvtwist.core.cluster.sync_history import is_behind
+from kvtwist.storage.directory import read_map, read_sync_histories
 from kvtwist.testing.disk import Disk
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.supervised import SupervisedMachine
@@ -55,10 +55,12 @@ class Rollbacks:
         ledger, topology = self._inspector.ledger, read_map(copy.synced)
         if topology is None or not self._inspector.can_lose(machine.name, for_good=True):
             return False
-        own = read_lineages(copy.synced).get(identity, ())
+        own = read_sync_histories(copy.synced).get(identity, ())
         return all(
             ledger.identity_on_disk(each.name) == each.identity not in ledger.rolled_back
-            and is_behind(own, read_lineages(ledger.disks[each.name].synced).get(identity, ()))
+            and is_behind(
+                own, read_sync_histories(ledger.disks[each.name].synced).get(identity, ())
+            )
             for each in topology.members
             if each.name != machine.name
         )

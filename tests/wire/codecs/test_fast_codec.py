@@ -276,9 +276,14 @@ class ReadingTests(SynchronousTestCase):
     @quickly
     def test_messages(self, before: bytes, messages: bytes, willing: bool, after: bytes) -> None:
         """It reads the Raft messages of our nodes, also those with exactly one full piece."""
-        for lineages in (None, b"", messages):
+        for sync_histories in (None, b"", messages):
             arguments = {"cluster": CLUSTER, "messages": messages, "willing": willing}
-            arguments |= {"lineages": lineages, "room": None, "busy": None, "cleanup_room": None}
+            arguments |= {
+                "lineages": sync_histories,
+                "room": None,
+                "busy": None,
+                "cleanup_room": None,
+            }
             stream = before + bytes(codec_of(RaftMessages).one_way_request(arguments))
             read = fast_codec.read_request(stream + after, len(before))
             self.assertEqual(read, (b"RaftMessages", None, arguments, len(messages), len(stream)))

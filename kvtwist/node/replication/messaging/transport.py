@@ -54,7 +54,7 @@ NODE_HEARTBEAT_SECONDS: Final = 0.195
 little less than four ticks, because ticks are not exact. With a longer interval, one late heartbeat
 comes closer to an election timeout. A shorter interval wakes idle nodes more often."""
 NEWS_TICKS: Final = 20
-"""So often does a node pass on the lineages that have changed. A shorter interval costs more
+"""So often does a node pass on the sync histories that have changed. A shorter interval costs more
 messages. With a longer interval, the members' evidence of a rolled-back disk is older."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
 """So many connections of one member accept large boxes: its two links, and earlier connections that
@@ -290,9 +290,9 @@ class RaftTransport:
         """Send *items* to *peer* over *link*. Without items, send a node heartbeat.
 
         Nothing is sent unless the link leads to that member. Each box says whether this node is
-        willing to lead, and has its lineage, or *news* of lineages. Only a heartbeat also reports
-        the room on the disk, and whether the node is busy. A box that finds no room is dropped,
-        because Raft repeats what is lost.
+        willing to lead, and has its sync history, or *news* of sync histories. Only a heartbeat
+        also reports the room on the disk, and whether the node is busy. A box that finds no room is
+        dropped, because Raft repeats what is lost.
         """
         # The link is down, or another member answers at that address.
         if not leads_to(link, peer.member.name):
@@ -375,9 +375,9 @@ class RaftTransport:
         if self.has_unsent:  # answers to heartbeats need no turn
             self.flush()
 
-    def _accepts(self, connection: Connection, lineages: bytes | None = None) -> bool:
+    def _accepts(self, connection: Connection, sync_histories: bytes | None = None) -> bool:
         assert connection.handshake is not None
-        is_accepted = self._rollback_detector.accepts(connection.handshake, lineages)
+        is_accepted = self._rollback_detector.accepts(connection.handshake, sync_histories)
         if self._rollback_detector.has_urgent_news:
             self._send_news()  # before anything that relies on it
         return is_accepted

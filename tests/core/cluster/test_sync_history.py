@@ -1,4 +1,4 @@
-"""Lineages show every rollback of a directory, and nothing else."""
+"""Sync histories show every rollback of a directory, and nothing else."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.cluster.lineage import (
-    LINEAGES_MAX,
+from kvtwist.core.cluster.sync_history import (
     RUNS_MAX,
-    Lineage,
+    SYNC_HISTORIES_MAX,
     Run,
+    SyncHistory,
     contradicts,
     decode,
     encode,
@@ -24,20 +24,22 @@ from tests.wire.properties import examples
 LENGTHS = st.lists(st.integers(1, 5), min_size=1, max_size=RUNS_MAX // 2)
 
 
-def continued(lineage: Lineage, lengths: list[int], nonce: int) -> Lineage:
-    """The lineage after more processes have made so many syncs each."""
+def continued(sync_history: SyncHistory, lengths: list[int], nonce: int) -> SyncHistory:
+    """The sync history after more processes have made so many syncs each."""
     for at, length in enumerate(lengths):
-        last = last_sync(lineage)
-        lineage = (*lineage, Run(nonce + at, last + 1, last + length))
-    return lineage
+        last = last_sync(sync_history)
+        sync_history = (*sync_history, Run(nonce + at, last + 1, last + length))
+    return sync_history
 
 
-def until(lineage: Lineage, sync: int) -> Lineage:
-    """The lineage as it was after this sync."""
-    return tuple(run._replace(last=min(run.last, sync)) for run in lineage if run.first <= sync)
+def until(sync_history: SyncHistory, sync: int) -> SyncHistory:
+    """The sync history as it was after this sync."""
+    return tuple(
+        run._replace(last=min(run.last, sync)) for run in sync_history if run.first <= sync
+    )
 
 
-class LineageTests(SynchronousTestCase):
+class SyncHistoryTests(SynchronousTestCase):
     @examples(200)
     @given(LENGTHS, st.integers(0, 20), st.integers(0, 20))
     def test_earlier_views_fit(self, lengths: list[int], one: int, other: int) -> None:
@@ -95,7 +97,7 @@ class TableTests(SynchronousTestCase):
             one[:-1],
             one + b"\0",
             one[:16] + b"\0",
-            one * (LINEAGES_MAX + 1),
+            one * (SYNC_HISTORIES_MAX + 1),
             encode({"ab" * 16: continued((), [1] * (RUNS_MAX + 1), 0)}),
             encode({"ab" * 16: (Run(7, 2, 1),)}),
             encode({"ab" * 16: (Run(7, 1, 2), Run(8, 2, 3))}),

@@ -1,4 +1,4 @@
-"""The lineage of a data directory: which process made which of its syncs.
+"""The sync history of a data directory: which process made which of its syncs.
 
 Raft needs disks that never forget a vote or an acknowledged entry. A directory that is put back
 from a copy or a VM snapshot has forgotten, and looks sound in itself (S7). Only other members can
@@ -10,8 +10,9 @@ a nonce, and its syncs are one `Run`. Members remember each other's runs. After 
 * the directory is behind what others have seen of it (`is_behind`), until it syncs again;
 * from then on, two runs have the same numbers (`contradicts`).
 
-Lineages travel and are stored as a *table*: for each directory its identity (16 bytes), the number
-of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 bytes, big-endian.
+Sync histories travel and are stored as a *table*: for each directory its identity (16 bytes), the
+number of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 bytes,
+big-endian.
 
 Under `served_id`, a table also has the runs in which a directory has *served*: it has applied a
 write that a client made during that run. Such a run has only its first sync, until the next process
@@ -25,8 +26,9 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 RUNS_MAX: Final = 8
-"""A lineage has only the latest runs. A member that has missed more restarts has no evidence."""
-LINEAGES_MAX: Final = 320
+"""A sync history has only the latest runs. A member that has missed more restarts has no
+evidence."""
+SYNC_HISTORIES_MAX: Final = 320
 """A table has room for all members, and for some former ones."""
 NUMBER_BYTES: Final = 8
 """A table ends with the number of the last sync of its last run, in so many bytes."""
@@ -43,7 +45,7 @@ class Run(NamedTuple):
     last: int
 
 
-Lineage: TypeAlias = tuple[Run, ...]
+SyncHistory: TypeAlias = tuple[Run, ...]
 """Oldest first. Runs may be missing."""
 
 
@@ -52,11 +54,11 @@ def served_id(identity: str) -> str:
     return bytes(byte ^ 0xFF for byte in bytes.fromhex(identity)).hex()
 
 
-def last_sync(lineage: Lineage) -> int:
-    return lineage[-1].last if lineage else 0
+def last_sync(sync_history: SyncHistory) -> int:
+    return sync_history[-1].last if sync_history else 0
 
 
-def contradicts(one: Lineage, other: Lineage) -> bool:
+def contradicts(one: SyncHistory, other: SyncHistory) -> bool:
     """Whether two processes have made a sync with the same number."""
     return any(
         a.first <= b.last and b.first <= a.last and (a.nonce, a.first) != (b.nonce, b.first)
@@ -65,24 +67,24 @@ def contradicts(one: Lineage, other: Lineage) -> bool:
     )
 
 
-def is_behind(own: Lineage, seen: Lineage) -> bool:
+def is_behind(own: SyncHistory, seen: SyncHistory) -> bool:
     """Whether a directory lacks a sync that another member has *seen* it make."""
     return last_sync(own) < last_sync(seen) or contradicts(own, seen)
 
 
-def is_cut_short(own: Lineage, seen: Lineage) -> bool:
+def is_cut_short(own: SyncHistory, seen: SyncHistory) -> bool:
     """Whether a directory was copied while its process ran, which was then *seen* to go on."""
     return any(
         (a.nonce, a.first) == (b.nonce, b.first) and a.last < b.last for a in own for b in seen
     )
 
 
-def is_known(run: Run, lineage: Lineage) -> bool:
-    """Whether *lineage* has a run of the same process, however long."""
-    return any((run.nonce, run.first) == (each.nonce, each.first) for each in lineage)
+def is_known(run: Run, sync_history: SyncHistory) -> bool:
+    """Whether *sync_history* has a run of the same process, however long."""
+    return any((run.nonce, run.first) == (each.nonce, each.first) for each in sync_history)
 
 
-def has_worked_since_fork(own: Lineage, served: Lineage, other: Lineage) -> bool:
+def has_worked_since_fork(own: SyncHistory, served: SyncHistory, other: SyncHistory) -> bool:
     """Whether a directory has served since *other* began to contradict it, or whether *other* comes
     from a copy that was made while this directory's process ran on.
 
@@ -94,27 +96,27 @@ def has_worked_since_fork(own: Lineage, served: Lineage, other: Lineage) -> bool
     return is_known(fork, other) or last_sync(served) >= fork.first
 
 
-def merged(one: Lineage, other: Lineage) -> Lineage:
-    """All that is known from two lineages that do not contradict each other."""
+def merged(one: SyncHistory, other: SyncHistory) -> SyncHistory:
+    """All that is known from two sync histories that do not contradict each other."""
     longest = {run.first: run for run in sorted((*one, *other), key=lambda run: run[1:])}
     return tuple(longest.values())[-RUNS_MAX:]
 
 
-def encode(table: Mapping[str, Lineage]) -> bytes:
+def encode(table: Mapping[str, SyncHistory]) -> bytes:
     """:param table: by the identity of the directory."""
     return b"".join(
-        _HEAD.pack(bytes.fromhex(identity), len(lineage))
-        + b"".join(_RUN.pack(*run) for run in lineage)
-        for identity, lineage in table.items()
-        if lineage
+        _HEAD.pack(bytes.fromhex(identity), len(sync_history))
+        + b"".join(_RUN.pack(*run) for run in sync_history)
+        for identity, sync_history in table.items()
+        if sync_history
     )
 
 
-def decode(data: bytes) -> dict[str, Lineage]:
+def decode(data: bytes) -> dict[str, SyncHistory]:
     """:raises ValueError: when *data* is not a table."""
-    table: dict[str, Lineage] = {}
+    table: dict[str, SyncHistory] = {}
     at = 0
-    for _ in range(LINEAGES_MAX):
+    for _ in range(SYNC_HISTORIES_MAX):
         if len(data) - at < _HEAD.size:
             break
         identity, count = _HEAD.unpack_from(data, at)
@@ -128,10 +130,10 @@ def decode(data: bytes) -> dict[str, Lineage]:
     return table
 
 
-def _checked(lineage: Lineage) -> Lineage:
+def _checked(sync_history: SyncHistory) -> SyncHistory:
     before = 0
-    for run in lineage:
+    for run in sync_history:
         if not before < run.first <= run.last:
             raise ValueError("the runs of a lineage are not in order")
         before = run.last
-    return lineage
+    return sync_history
