@@ -22,10 +22,10 @@ from typing import Any
 from twisted.logger import Logger
 
 from kvtwist.core.cluster import sync_history
-from kvtwist.core.cluster.accusations import Peer
 from kvtwist.core.cluster.bootstrap import POLICY_TAG
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
+from kvtwist.core.cluster.rollback_evidence import Peer
 from kvtwist.core.cluster.sync_history import SyncHistory
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.cluster.version_floor import floor_of, with_floor
@@ -34,11 +34,11 @@ from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import (
-    ACCUSATION,
     DIVERGED,
     FORMAT,
     MAP,
     NODE,
+    ROLLBACK_EVIDENCE,
     ROLLED_BACK,
     STORE,
     SYNC_HISTORY,
@@ -143,7 +143,7 @@ class DataDirectory:
         not belong to one.
     :ivar sync_histories: those that the node knew then, by identity.
     :ivar diverged: the members that it refused then, by identity, each with the reason.
-    :ivar accusers: the peers whose accusations were undecided then.
+    :ivar accusers: the peers whose rollback evidence was undecided then.
     :ivar rolled_back: ``None`` unless the directory is known to be an old copy.
     """
 
@@ -436,7 +436,7 @@ def read_sync_histories(engine: Engine) -> dict[str, SyncHistory]:
 
 def read_accusers(engine: Engine) -> list[Peer]:
     """:raises StoreDamaged: a record is damaged."""
-    return [Peer.decode(each.decode()) for each in _by_identity(engine, ACCUSATION).values()]
+    return [Peer.decode(each.decode()) for each in _by_identity(engine, ROLLBACK_EVIDENCE).values()]
 
 
 def _by_identity(engine: Engine, kind: bytes) -> dict[str, bytes]:
@@ -456,10 +456,10 @@ def put_diverged(batch: Batch, identity: str, why: str) -> None:
     _put_or_delete(batch, DIVERGED + identity.encode(), why.encode())
 
 
-def put_accusation(batch: Batch, identity: str, accuser: Peer | None) -> None:
-    """:param accuser: ``None`` if the accusation of that member has ended."""
+def put_rollback_evidence(batch: Batch, identity: str, accuser: Peer | None) -> None:
+    """:param accuser: ``None`` if the rollback evidence of that member has ended."""
     _put_or_delete(
-        batch, ACCUSATION + identity.encode(), accuser.encode().encode() if accuser else b""
+        batch, ROLLBACK_EVIDENCE + identity.encode(), accuser.encode().encode() if accuser else b""
     )
 
 

@@ -20,7 +20,7 @@ bytes, big-endian::
     0xFF L identity                      the sync history of a data directory
                                          (`kvtwist.core.cluster.sync_history`)
     0xFF M identity                      that member has diverged from this node, and why
-    0xFF M ! identity                    that member's accusation keeps this node from voting
+    0xFF M ! identity                    that member's rollback evidence keeps this node from voting
     0xFF R                               the directory is an old copy, and waits to be replaced
 
 If the partitions share a log, only the first of them has ``h``, ``b`` and ``l``. Each keeps the
@@ -58,7 +58,7 @@ DUE: Final = b"x"
 TRANSACTION: Final = b"t"
 SYNC_HISTORY: Final = b"\xffL"
 DIVERGED: Final = b"\xffM"
-ACCUSATION: Final = DIVERGED + b"!"
+ROLLBACK_EVIDENCE: Final = DIVERGED + b"!"
 ROLLED_BACK: Final = b"\xffR"
 END: Final = b"\xff\xff"
 """All keys come before this one."""

@@ -59,7 +59,7 @@ def refusers(answers: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], set[
 
 
 def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
-    """The members that do not vote, because they cannot refute an accusation of a rollback."""
+    """The members that do not vote, because they cannot refute evidence of a rollback."""
     accusers = {
         each["name"]: found
         for each in answers

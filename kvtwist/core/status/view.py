@@ -45,13 +45,13 @@ class NodeView(NamedTuple):
     :ivar state: `kvtwist.core.status.summary.UP`, or one of its ``STATES``.
     :ivar held: the number of partitions of which it has a copy.
     :ivar membership: "joining", "leaving" or "lost"; empty for an active member.
-    :ivar accusation: "suspect" or "dead", if the other members say so.
+    :ivar suspicion: "suspect" or "dead", if the other members say so.
     """
 
     state: str
     held: int = 0
     membership: str = ""
-    accusation: str = ""
+    suspicion: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,12 +125,12 @@ def view_of(
     states |= dict.fromkeys(alone, "cut off")
     held = Counter(member.name for row in partition_map.replicas for member in row)
     liveness, answers = status.liveness(), status.by_name()
-    accusations = {
+    suspicions = {
         name: each.state for name, each in liveness.items() if each.state in ("suspect", "dead")
     }
     restarted = [  # the others still speak of its last life
         name
-        for name in accusations.keys() & answers.keys()
+        for name in suspicions.keys() & answers.keys()
         if states[name] == UP
         and answers[name]["uptime_ms"] / 1000 < min(liveness[name].seconds, STARTING_SECONDS)
     ]
@@ -140,7 +140,7 @@ def view_of(
         nodes={
             name: NodeView("starting", held[name], memberships.get(name, ""))
             if name in restarted
-            else NodeView(state, held[name], memberships.get(name, ""), accusations.get(name, ""))
+            else NodeView(state, held[name], memberships.get(name, ""), suspicions.get(name, ""))
             for name, state in states.items()
         },
         verdicts=verdicts,
@@ -360,7 +360,7 @@ class Changes:
         """The view may be older than an event. So the partitions say how many a node leads."""
         led = Counter(leader for leader, *_ in self._partitions.values())
         rows = {
-            name: [node.state, led[name], node.held, node.membership, node.accusation]
+            name: [node.state, led[name], node.held, node.membership, node.suspicion]
             for name, node in self._members.items()
         }
         for row in rows.values():

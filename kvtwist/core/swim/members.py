@@ -180,7 +180,7 @@ class Members:
         """Declare suspects dead if their time is over.
 
         If this node hears the member, the time begins again. Perhaps the member has not heard the
-        accusation yet (W5).
+        suspicion yet (W5).
         """
         for identity, began_tick in [*self._suspects.items()]:
             gossip_update = self.gossip_update(identity)

@@ -32,7 +32,7 @@ def expected_confirmations(members: int) -> int:
 
 
 def suspicion_ticks(members: int, confirmations: int) -> int:
-    """The time from the first accusation until the member is dead.
+    """The time from the first suspicion until the member is dead.
 
     The first confirmation shortens it most. Without any, a cluster of two waits for the longest
     time (W2).

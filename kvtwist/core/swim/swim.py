@@ -7,7 +7,7 @@ them gets an ack, the member is suspect.
 The **rules** of this module:
 
 1. The node does not probe or accuse a member that it hears.
-2. A message to an accused member begins with the accusation. Otherwise it could not refute it.
+2. A message to an accused member begins with the suspicion. Otherwise it could not refute it.
 3. The answer to an outdated gossip update is the newer one.
 4. If this node is late itself, it accuses nobody (W7).
 5. Dead members are pinged, too. So the two halves of a network find each other again (W4).
@@ -70,7 +70,7 @@ class Swim:
         self._to_tell = Rotation(random)
         self._probes: dict[str, _Probe] = {}
         self._requests: dict[tuple[str, str], int] = {}
-        self._accusation_ticks: dict[str, int] = {}
+        self._suspicion_ticks: dict[str, int] = {}
         self._score = 0
         self._next_period_tick = PERIOD_TICKS
         self._messages: list[tuple[str, Message]] = []
@@ -129,8 +129,8 @@ class Swim:
             for (asker, subject), tick in self._requests.items()
             if asker in others and subject in others
         }
-        self._accusation_ticks = {
-            each: tick for each, tick in self._accusation_ticks.items() if each in others
+        self._suspicion_ticks = {
+            each: tick for each, tick in self._suspicion_ticks.items() if each in others
         }
 
     def heard(self, identity: str) -> None:
@@ -254,7 +254,7 @@ class Swim:
 
     def _tell_accused(self, identity: str) -> None:
         """Once in a period is enough."""
-        told_tick = self._accusation_ticks.get(identity, -PERIOD_TICKS)
+        told_tick = self._suspicion_ticks.get(identity, -PERIOD_TICKS)
         if self.now_tick - told_tick >= PERIOD_TICKS:
             self._send(identity, Kind.GOSSIP_UPDATES, self._me)
 
@@ -293,7 +293,7 @@ class Swim:
         about = dict.fromkeys(first)
         if self._members.gossip_update(to).state is not State.ALIVE:
             about = {to: None} | about
-            self._accusation_ticks[to] = self.now_tick
+            self._suspicion_ticks[to] = self.now_tick
         news = self._members.news.take(GOSSIP_UPDATES_MAX - len(about), repeats(len(self._members)))
         chosen = [*(about | dict.fromkeys(news))][:GOSSIP_UPDATES_MAX]
         gossip_updates = tuple(self._members.gossip_update(identity) for identity in chosen)

@@ -7,7 +7,6 @@ from typing import Final
 
 from kvtwist.core.cluster.groups import ONE
 from kvtwist.core.events import Event
-from kvtwist.core.timeline.accusations import Accusations
 from kvtwist.core.timeline.callers import BackupEpisode, PrefixDeleteEpisode, SecurityEpisode
 from kvtwist.core.timeline.episodes import Episodes, TimelineItem
 from kvtwist.core.timeline.layouts import Layouts
@@ -31,6 +30,7 @@ from kvtwist.core.timeline.problems import (
     Stopping,
 )
 from kvtwist.core.timeline.silences import Silences
+from kvtwist.core.timeline.suspicions import Suspicions
 
 
 class EventTimeline:
@@ -49,7 +49,7 @@ class EventTimeline:
         self._layouts = Layouts()
         self._leaders = Leaders(self._episodes, self._layouts)
         self._silences = Silences(self._episodes, self._leaders.led_by, members)
-        self._accusations = Accusations(self._episodes)
+        self._suspicions = Suspicions(self._episodes)
         self._memberships = Memberships(self._episodes)
         self._disks: dict[str, float] = {}
         self._tellers: Final[Mapping[str, Callable[[Event], None]]] = {
@@ -59,7 +59,7 @@ class EventTimeline:
             "alive": self._alive,
             "suspect": self._accused,
             "dead": self._accused,
-            "contradicted": self._accusations.refuted,
+            "contradicted": self._suspicions.refuted,
             "role": self._role,
             "hand_over": self._leaders.hand_over,
             "membership": self._membership,
@@ -114,7 +114,7 @@ class EventTimeline:
         member, misses = event.fields["member"], self._silences.misses
         if self._silences.knows(member) and not self._silences.is_stopping(member):
             accusers = [each for each in event.fields["accusers"] if not misses(event.node, each)]
-            self._accusations.accused(event, accusers)
+            self._suspicions.accused(event, accusers)
 
     def _role(self, event: Event) -> None:
         self._leaders.role(event, self._silences.is_fresh(event.node, event.at_seconds))
@@ -123,7 +123,7 @@ class EventTimeline:
         how = event.fields["how"]
         self._disks.pop(event.node, None)
         self._memberships.started(event.node)
-        self._accusations.started(event.node, event.at_seconds)
+        self._suspicions.started(event.node, event.at_seconds)
         self._silences.started(event.node, event.at_seconds, is_back=how in ("back", "empty"))
         if how == "founded":
             self._episodes.grow(Bootstrap(event.at_seconds))

@@ -30,7 +30,7 @@ from twisted.logger import Logger
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster import sync_history
-from kvtwist.core.cluster.accusations import Peer
+from kvtwist.core.cluster.rollback_evidence import Peer
 from kvtwist.core.cluster.sync_history import (
     NUMBER_BYTES,
     SYNC_HISTORIES_MAX,
@@ -196,7 +196,7 @@ class RollbackDetector:
         return None
 
     def exchange_evidence(self, theirs: Handshake, refusal: HelloRefused) -> None:
-        """This node refuses another for any reason. Hear its accusation, and add the evidence of
+        """This node refuses another for any reason. Hear its rollback evidence, and add that of
         this node to *refusal*."""
         if self._is_of_cluster(theirs):
             with suppress(MalformedRequest):
@@ -210,7 +210,7 @@ class RollbackDetector:
         return is_same and bool(theirs.name and re.fullmatch("[0-9a-f]{32}", theirs.identity))
 
     def _accused(self, accuser: Peer) -> None:
-        """Abstain, and make the accusation durable.
+        """Abstain, and make the rollback evidence durable.
 
         If the copy was made while this process ran, one more sync of this run proves that. Any
         other run must get no number, because an old copy's would make intact members diverge.

@@ -177,14 +177,14 @@ class GossipUpdateTests(SwimTestCase):
 
     def test_refutes(self) -> None:
         """A node that is accused tells the accuser at once that it is alive."""
-        accusation = GossipUpdate("a", State.SUSPECT, 1 << 20, ("b",))
+        suspicion = GossipUpdate("a", State.SUSPECT, 1 << 20, ("b",))
         refutation = GossipUpdate("a", State.ALIVE, (1 << 20) + 1)
         self.assertEqual(
-            self.answer("b", gossip_updates(accusation)), [("b", gossip_updates(refutation))]
+            self.answer("b", gossip_updates(suspicion)), [("b", gossip_updates(refutation))]
         )
         self.assertEqual(self.swim.health_score, 1)
         self.assertEqual(
-            self.answer("c", gossip_updates(accusation)), [("c", gossip_updates(refutation))]
+            self.answer("c", gossip_updates(suspicion)), [("c", gossip_updates(refutation))]
         )
         self.assertEqual(self.swim.health_score, 1)
 
@@ -246,9 +246,9 @@ class GossipUpdateTests(SwimTestCase):
             self.swim.receive("m0", gossip_updates(*told[start:]))
         [(_, answer)] = self.answer("m29", PING)
         self.assertLessEqual(len(answer.gossip_updates), GOSSIP_UPDATES_MAX)
-        self.assertEqual(answer.gossip_updates[0].identity, "m29", "the accusation comes first")
+        self.assertEqual(answer.gossip_updates[0].identity, "m29", "the suspicion comes first")
 
-    def test_accusation_has_room(self) -> None:
+    def test_suspicion_has_room(self) -> None:
         """An accused member learns it, even if it is wrong about ten others."""
         names = [f"m{number}" for number in range(GOSSIP_UPDATES_MAX + 1)]
         self.swim.follow(names)
@@ -275,11 +275,11 @@ class GossipUpdateTests(SwimTestCase):
 
     def test_heard_members_do_not_die(self) -> None:
         """W5: a suspect that this node still hears is not declared dead here. It is told of the
-        accusation once a second."""
-        accusation = GossipUpdate("d", State.SUSPECT, 0, ("b", "c"))
-        self.swim.receive("b", gossip_updates(accusation))
+        suspicion once a second."""
+        suspicion = GossipUpdate("d", State.SUSPECT, 0, ("b", "c"))
+        self.swim.receive("b", gossip_updates(suspicion))
         sent = self.pass_ticks(20 * 60, "bcd")
         self.assertEqual(self.states(), "AAS")
         told = [message for to, message in sent if to == "d"]
-        self.assertTrue(all(message.gossip_updates[0] == accusation for message in told))
+        self.assertTrue(all(message.gossip_updates[0] == suspicion for message in told))
         self.assertEqual(len(told), 1 + 60, "once more with the other news")

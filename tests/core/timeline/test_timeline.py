@@ -176,7 +176,7 @@ class TimelineTests(SynchronousTestCase):
             ],
         )
 
-    def test_accusations_on_both_sides(self) -> None:
+    def test_suspicions_on_both_sides(self) -> None:
         """Two halves of a network suspect each other."""
         events = founded()
         events.accused(21.0, "1", "suspect", "2", by="1")
@@ -201,7 +201,7 @@ class TimelineTests(SynchronousTestCase):
         self.assertNotRegex(" ".join(events.texts(26.0)), "refuted|dead")
 
     def test_known_reasons(self) -> None:
-        """A node that was asked to stop, or was started again, needs no accusation."""
+        """A node that was asked to stop, or was started again, needs no suspicion."""
         events = founded()
         events.add(20.0, "2", "stopping")
         events.accused(21.0, "1", "suspect", "2", by="1")

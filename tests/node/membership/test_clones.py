@@ -414,7 +414,7 @@ class MovedWitnessTests(CloneCase):
         self.assertEqual(self.said()["summary"]["level"], "good")
         self.assertEqual(read_accusers(self.cluster.disks[1].synced), [])
 
-    def test_the_accusation_outlasts_the_witness_and_a_power_cut(self):
+    def test_the_rollback_evidence_outlasts_the_witness_and_a_power_cut(self):
         self.cluster.network.crash(ip_of(22))
         self.cluster.run(5.0)
         self.assertIn("\nkvtwist_diverged_members 1\n", get(self.cluster, 1, "/metrics")[1])

@@ -2,7 +2,7 @@
 
 The copies are real nodes in another network, which no invariant watches. The caller only sends the
 `Hello` of one of them. So it checks nothing itself. A member that
-cannot refute it abstains, until the operator dismisses the accusation.
+cannot refute it abstains, until the operator dismisses the rollback evidence.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from tests.simulation.nodes.world import World
 CLONE_IP = "10.0.8.200"
 REHEARSAL_SECONDS = 2.5
 OPERATOR_SECONDS = 1.5
-"""The operator looks so often for members that abstain, and dismisses an accusation at its second
-sight. Most are refuted before that."""
+"""The operator looks so often for members that abstain, and dismisses rollback evidence at its
+second sight. Most are refuted before that."""
 
 
 def rehearse(members: Sequence[SupervisedMachine], random: Random) -> list[Handshake]:
@@ -98,7 +98,7 @@ class Clone:
                 seen.add(machine.name)
                 if machine.name in seen_before:
                     self._note("clone: dismissed", machine.name)
-                    machine.config = replace(machine.config, dismiss=(accuser.accusation,))
+                    machine.config = replace(machine.config, dismiss=(accuser.evidence_id,))
                     machine.crash("killed")
                     machine.start()
         self._clock.after(OPERATOR_SECONDS, self._dismiss, seen)

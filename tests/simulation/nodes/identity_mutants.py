@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kvtwist.client.connections import cluster_choice
 from kvtwist.client.connections.links import Links
-from kvtwist.core.cluster import accusations
-from kvtwist.core.cluster.accusations import History
+from kvtwist.core.cluster import rollback_evidence
+from kvtwist.core.cluster.rollback_evidence import History
 from kvtwist.node.membership import clones
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.clones import CloneCheck
@@ -30,7 +30,7 @@ FOUND_BY = {
     "moved_witnesses_never_count": f"{_CLONES}.RealRollbackTests.test_all_witnesses_have_moved",
     "longer_run_is_no_proof": f"{_CLONES}.RealRollbackTests.test_one_moved_witness_of_a_snapshot",
     "accused_node_votes": f"{_COPIES}.test_a_moved_witness",
-    "accusation_is_forgotten": f"{_COPIES}.test_an_old_majority",
+    "rollback_evidence_is_forgotten": f"{_COPIES}.test_an_old_majority",
     "own_syncs_are_work": f"{_COPIES}.test_an_old_majority",
     "refusal_is_no_evidence": f"{_COPIES}.test_old_copies_that_have_moved",
     "sync_histories_are_not_persisted": f"{_COPIES}.test_a_power_cut_keeps_the_evidence",
@@ -93,7 +93,7 @@ def moved_witnesses_never_count(patch: Patch) -> None:
 @mutant
 def longer_run_is_no_proof(patch: Patch) -> None:
     """A snapshot of a running node takes its witness for a clone."""
-    patch.replace(accusations, "is_cut_short", _NEVER)
+    patch.replace(rollback_evidence, "is_cut_short", _NEVER)
 
 
 @mutant
@@ -103,15 +103,15 @@ def accused_node_votes(patch: Patch) -> None:
 
 
 @mutant
-def accusation_is_forgotten(patch: Patch) -> None:
-    """A restart ends an accusation."""
-    patch.replace(clones, "put_accusation", _NEVER)
+def rollback_evidence_is_forgotten(patch: Patch) -> None:
+    """A restart drops the rollback evidence."""
+    patch.replace(clones, "put_rollback_evidence", _NEVER)
 
 
 @mutant
 def own_syncs_are_work(patch: Patch) -> None:
     """A majority of old copies refuses its witness, although no client has written."""
-    patch.replace(accusations, "has_worked_since_fork", instead(lambda *_: True))
+    patch.replace(rollback_evidence, "has_worked_since_fork", instead(lambda *_: True))
 
 
 @mutant

@@ -44,7 +44,7 @@ def _rank(gossip_update: GossipUpdate) -> tuple[int, State]:
 
 @mutant
 def accused_is_not_told(patch: Patch) -> None:
-    """No message has the accusation of its receiver, and no answer has newer gossip updates
+    """No message has the suspicion of its receiver, and no answer has newer gossip updates
     (memberlist #311)."""
 
     def made(before: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Judges an accusation: a peer's evidence that this node is an old copy, or has run with one.
+"""Judges rollback evidence: a peer's report that this node is an old copy, or has run with one.
 
 The peer has seen a sync that this directory lacks, or it knows another version of some member's
 directory. It may be the witness of a rollback. Or it is a *clone*: it runs from a copy of a
@@ -6,7 +6,7 @@ member's directory, and has run with copies of others. Sync histories
 (`kvtwist.core.cluster.sync_history`) show that two histories have forked, but not which one is the
 copy. So a ruling depends on what each history has to lose.
 
-An accusation is *undisputed* if the rollback of this one directory explains it. So the accuser must
+Evidence is *undisputed* if the rollback of this one directory explains it. So the accuser must
 not lack syncs of its own directory, or contradict those of a majority of the members. A history has
 *worked* if it has applied a client's write since the fork, or if the other one began with a copy of
 its running processes.
@@ -44,7 +44,7 @@ from kvtwist.core.cluster.sync_history import (
 
 
 class Ruling(Enum):
-    """What a node concludes from an accusation."""
+    """What a node concludes from rollback evidence."""
 
     REFUTED = auto()
     BELIEVED = auto()
@@ -55,23 +55,23 @@ class Peer(NamedTuple):
     """A node that claims to be a member.
 
     :ivar told: the sync histories that it knows, by identity.
-    :ivar accusation: the id of its undecided accusation, if it has one.
+    :ivar evidence_id: the id of its undecided rollback evidence, if it has any.
     """
 
     name: str
     identity: str
     address: str
     told: Mapping[str, SyncHistory]
-    accusation: str = ""
+    evidence_id: str = ""
 
     def encode(self) -> str:
         table = b64encode(sync_history.encode(self.told)).decode()
-        return json.dumps([self.name, self.identity, self.address, table, self.accusation])
+        return json.dumps([self.name, self.identity, self.address, table, self.evidence_id])
 
     @classmethod
     def decode(cls, text: str) -> Peer:
-        name, identity, address, table, accusation = json.loads(text)
-        return cls(name, identity, address, sync_history.decode(b64decode(table)), accusation)
+        name, identity, address, table, evidence_id = json.loads(text)
+        return cls(name, identity, address, sync_history.decode(b64decode(table)), evidence_id)
 
 
 class History(NamedTuple):
@@ -92,8 +92,8 @@ class History(NamedTuple):
         """Whether *peer* has seen a sync that this node's own directory lacks."""
         return is_behind(self.known[self.me], peer.told.get(self.me, ()))
 
-    def accusation_id(self, peer: Peer) -> str:
-        """The name of the accusation of *peer*, for operators; empty if it makes none. It
+    def evidence_id(self, peer: Peer) -> str:
+        """The name of the rollback evidence of *peer*, for operators; empty if it has none. It
         identifies a process of the other history, so it does not fit a later rollback."""
         accused = [self.me] if self.is_behind(peer) else sorted(self.forked(peer))
         return f"{peer.told[accused[0]][-1].nonce:016x}"[:8] if accused else ""

@@ -14,13 +14,13 @@ from kvtwist.core.timeline.episodes import Episode, Episodes
 from kvtwist.core.words import names
 
 LATE_SECONDS: Final = 1.0
-"""Gossip reaches all members in this time, and a new suspicion needs longer. So an accusation that
+"""Gossip reaches all members in this time, and a new suspicion needs longer. So a suspicion that
 comes so soon after a refutation is an old one."""
 RESTART_SECONDS: Final = 3.0
 """A member that was started again needs about so long to hear that it is accused, and to answer."""
 
 
-class Accusation(Episode):
+class Suspicion(Episode):
     """Members are suspect, or dead.
 
     :param subject: which of both.
@@ -60,12 +60,12 @@ class Refutation(Episode):
         return f"{names(self.members)} refuted the suspicion: {it_is} alive."
 
 
-class Accusations:
+class Suspicions:
     """Which members are suspect or dead."""
 
     def __init__(self, episodes: Episodes) -> None:
         self._episodes = episodes
-        self._accused: dict[str, Accusation] = {}
+        self._accused: dict[str, Suspicion] = {}
         self._trusted_until: dict[str, float] = {}
         self._refutations: dict[str, Refutation] = {}
 
@@ -80,9 +80,9 @@ class Accusations:
         else:
             is_news = known is None or event.kind == "dead"
         if is_news:
-            accusation = self._episodes.grow(Accusation(at_seconds, event.kind))
-            accusation.accusers.setdefault(member, set()).update(accusers)
-            self._accused[member] = accusation
+            suspicion = self._episodes.grow(Suspicion(at_seconds, event.kind))
+            suspicion.accusers.setdefault(member, set()).update(accusers)
+            self._accused[member] = suspicion
 
     def refuted(self, event: Event) -> None:
         """A member is neither suspect nor dead any more."""
