@@ -58,7 +58,7 @@ def refusers(answers: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], set[
     return found
 
 
-def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
+def quarantines(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
     """The members that do not vote, because they cannot refute evidence of a rollback."""
     accusers = {
         each["name"]: found

@@ -20,10 +20,10 @@ from kvtwist.core.cluster.topology import ACTIVE, Member
 from kvtwist.core.events import CPU, DISK
 from kvtwist.core.status.clocks import Skew, with_skews
 from kvtwist.core.status.conflicts import (
-    abstentions,
     duplicate_members,
     duplicates,
     other_clusters,
+    quarantines,
     refused_clones,
 )
 from kvtwist.core.status.copies import cannot_catch_up, copy_notes
@@ -169,7 +169,7 @@ class ClusterStatus:
         return [
             *other_clusters([*self.votes(), *self.foreign.values()]),
             *refused_clones(self.by_name().values()),
-            *abstentions(self.by_name().values()),
+            *quarantines(self.by_name().values()),
             *duplicate_members(self.answered().values()),
         ]
 
@@ -418,8 +418,10 @@ class ClusterStatus:
         about_rollbacks += [each.text for each in self.conflicts() if each != alarm]
         if has_diverged:  # all other advice would destroy data, or be in vain
             return [*filter(None, about_security), *about_rollbacks]
-        abstains = any(abstentions(self.by_name().values()))  # such a node closes its links itself
-        faults = [] if abstains else self._unexplained_faults(verdicts)
+        is_quarantined = any(
+            quarantines(self.by_name().values())
+        )  # such a node closes its links itself
+        faults = [] if is_quarantined else self._unexplained_faults(verdicts)
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         starved = starved_members(self.by_name().values())
         links = slow_links(self.by_name().values())

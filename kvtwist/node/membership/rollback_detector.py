@@ -210,7 +210,7 @@ class RollbackDetector:
         return is_same and bool(theirs.name and re.fullmatch("[0-9a-f]{32}", theirs.identity))
 
     def _accused(self, accuser: Peer) -> None:
-        """Abstain, and make the rollback evidence durable.
+        """Enter quarantine, and make the rollback evidence durable.
 
         If the copy was made while this process ran, one more sync of this run proves that. Any
         other run must get no number, because an old copy's would make intact members diverge.
@@ -232,8 +232,8 @@ class RollbackDetector:
             self._compare(theirs, theirs.lineages)
 
     def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
-        """As `Handshakes.check_peer`. Clones and diverged members are refused, too. A node that
-        abstains refuses all members, after it has compared their sync histories."""
+        """As `Handshakes.check_peer`. Clones and diverged members are refused, too. A node in
+        quarantine refuses all members, after it has compared their sync histories."""
         is_member = self._cluster.has_member(theirs)
         try:
             if refusal := self.clone_refusal(theirs):

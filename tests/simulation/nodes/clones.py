@@ -2,7 +2,7 @@
 
 The copies are real nodes in another network, which no invariant watches. The caller only sends the
 `Hello` of one of them. So it checks nothing itself. A member that
-cannot refute it abstains, until the operator dismisses the rollback evidence.
+cannot refute it is quarantined, until the operator dismisses the rollback evidence.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.simulation.nodes.world import World
 CLONE_IP = "10.0.8.200"
 REHEARSAL_SECONDS = 2.5
 OPERATOR_SECONDS = 1.5
-"""The operator looks so often for members that abstain, and dismisses rollback evidence at its
+"""The operator looks so often for quarantined members, and dismisses rollback evidence at its
 second sight. Most are refuted before that."""
 
 

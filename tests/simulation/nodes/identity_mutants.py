@@ -99,7 +99,7 @@ def longer_run_is_no_proof(patch: Patch) -> None:
 @mutant
 def accused_node_votes(patch: Patch) -> None:
     """A node refuses a witness that it cannot refute, and goes on."""
-    patch.replace(CloneCheck, "_abstain", _NEVER)
+    patch.replace(CloneCheck, "_quarantine", _NEVER)
 
 
 @mutant
