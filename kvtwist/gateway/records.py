@@ -5,7 +5,7 @@
 * ``cluster``: the format of the data, and the id of the cluster.
 * ``data/KEY``: the bytes of a record (`kvtwist.gateway.record_bytes`).
 * ``sessions/``: see `kvtwist.gateway.sessions`.
-* ``claim``: see `kvtwist.gateway.claims`.
+* ``claim``: see `kvtwist.gateway.turn_records`.
 
 **Versions.** The version of a record is its revision in the engine. All changes of a batch have the
 same one.

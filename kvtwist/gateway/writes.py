@@ -34,12 +34,11 @@ from kvtwist.core.state.outcomes import Changed, without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, StateRecord
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused
-from kvtwist.gateway.claims import Claims
 from kvtwist.gateway.engines import (
     ABSENT,
-    CLAIM,
     DATA,
     NO_LEASE,
+    TURN_RECORD,
     Entry,
     LeaseEnded,
     NewEntry,
@@ -52,6 +51,7 @@ from kvtwist.gateway.merging import MergedWrites, overwritten_puts, room_wanted,
 from kvtwist.gateway.queued_write import QueuedWrite
 from kvtwist.gateway.record_bytes import NEW, is_expired, stored_record, write_record
 from kvtwist.gateway.sessions import ExternalSessions, known_answer, remember, session_keys
+from kvtwist.gateway.turn_records import TurnRecords
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.runtime.drain import Drain
 
@@ -60,7 +60,7 @@ PAUSE_SECONDS: Final = 0.002
 because the rivals are few: one batch at each gateway."""
 PAUSE_SECONDS_MAX: Final = 0.01
 CROWD: Final = 8
-"""A batch with so many writes claims its keys if they have rivals."""
+"""A batch with so many writes takes a turn at its keys if they have rivals."""
 CONFLICTS_MAX: Final = 2
 """After so many, a smaller one does, too."""
 
@@ -90,7 +90,7 @@ class ExternalWrites:
         self._now_ms = now_ms
         self._random = random
         self._leases = RecordLeases(engine, engine.count_leased)
-        self._claims = Claims(reactor, engine, now_ms, random())
+        self._turn_records = TurnRecords(reactor, engine, now_ms, random())
         self._queues: KeyQueues[QueuedWrite] = KeyQueues(PARTS_MAX)
         self._by_seq: dict[tuple[int, int], QueuedWrite] = {}
         self._start_at = Drain(self._take).extend
@@ -161,7 +161,7 @@ class ExternalWrites:
     # -- one batch --------------------------------------------------------------------------------
 
     async def _run(self, writes: list[QueuedWrite], keys: list[bytes]) -> None:
-        has_rivals = self._claims.has_rivals(keys)
+        has_rivals = self._turn_records.has_rivals(keys)
         is_few = len(writes) < (CROWD if has_rivals else CROWD // 2)
         if is_few and all(_is_blind(each.write) for each in writes):
             writes = writes[:1]  # alone it needs no read, and cannot lose
@@ -175,7 +175,7 @@ class ExternalWrites:
         """What `_read_and_commit` would do, in a third of the time. Most writes are such puts."""
         (put,), now_ms = queued.write.operations, self._now_ms()
         assert isinstance(put, Put)
-        self._claims.look_out(queued.keys, queued.is_late)
+        self._turn_records.look_out(queued.keys, queued.is_late)
         record = StateRecord(put.value, NEW + 1, expiry(now_ms, put.ttl_ms, None))
         transaction = Transaction({}, {DATA + put.key: await self._new_entry(record, now_ms)})
         if queued.write.session != NO_SESSION:
@@ -189,18 +189,18 @@ class ExternalWrites:
     async def _read_and_commit(
         self, writes: Sequence[QueuedWrite], keys: Sequence[bytes], has_rivals: bool
     ) -> None:
-        claims, is_late = self._claims, partial(_are_late, writes)
-        must_claim = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
+        turn_records, is_late = self._turn_records, partial(_are_late, writes)
+        needs_turn = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
         if has_rivals:
-            await claims.give_way(keys, is_late)
+            await turn_records.give_way(keys, is_late)
         else:
-            claims.look_out(keys, is_late)
-        if has_claim := has_rivals and must_claim:
-            await claims.claim(keys, is_late)
+            turn_records.look_out(keys, is_late)
+        if has_turn_record := has_rivals and needs_turn:
+            await turn_records.write(keys, is_late)
         spare, entries = await self._prepare(self._in_time(writes), has_rivals)
         writes = self._in_time(writes)
-        if writes and not await self._commit(writes, entries, spare, has_claim):
-            claims.note_rivals(keys)
+        if writes and not await self._commit(writes, entries, spare, has_turn_record):
+            turn_records.note_rivals(keys)
             for each in writes:
                 each.conflicts, each.is_doubtful = each.conflicts + 1, True
             longest = backoff(writes[0].conflicts - 1, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
@@ -263,7 +263,7 @@ class ExternalWrites:
             self._end(each, answer)
 
     async def _commit(
-        self, writes: Sequence[QueuedWrite], found: Entries, spare: range, has_claim: bool
+        self, writes: Sequence[QueuedWrite], found: Entries, spare: range, has_turn_record: bool
     ) -> bool:
         """Carry out the first of *writes*. Return false if the entries have changed."""
         now_ms, is_contended = self._now_ms(), len(writes) > 1 or writes[0].conflicts > 0
@@ -271,11 +271,11 @@ class ExternalWrites:
             return False
         merged = MergedWrites(entries, spare, now_ms)
         count = sum(1 for _ in takewhile(merged.add, (each.write for each in writes)))
-        self._claims.note_rivals(merged.overtaken)
+        self._turn_records.note_rivals(merged.overtaken)
         writes, answers = writes[:count], merged.answers()
         transaction = _transaction(writes, answers, entries)
-        if has_claim:
-            transaction.changes[CLAIM] = None
+        if has_turn_record:
+            transaction.changes[TURN_RECORD] = None
         try:
             for key, record in merged.changes.items():
                 transaction.changes[DATA + key] = record and await self._new_entry(record, now_ms)

@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Increment, Put
 from kvtwist.errors import KvtwistError, TooLarge, VersionMismatch
-from kvtwist.gateway.claims import CLAIM_MS, Claims
-from kvtwist.gateway.engines import CLAIM, DATA, LeaseEnded
+from kvtwist.gateway.engines import DATA, TURN_RECORD, LeaseEnded
 from kvtwist.gateway.engines.grouping import GroupedEngine, never
+from kvtwist.gateway.turn_records import TURN_MS, TurnRecords
 from tests.cluster import CLIENT_IP
 from tests.gateway.gateways import Gateways
 
@@ -249,13 +249,13 @@ class UpdateTests(HotKeyCase):
         self.assertEqual((value, round(ttl_seconds), self.engine.spare_count), (b"23", 60, 1))
 
 
-class ClaimTests(HotKeyCase):
-    def claim(self, ahead_ms):
+class TurnRecordTests(HotKeyCase):
+    def write_turn_record(self, ahead_ms):
         def now_ms():
             return int(self.gateways.network.clock.now * 1000) + ahead_ms
 
-        rival = Claims(self.host, GroupedEngine(self.dictionary), now_ms, 0.999)
-        self.gateways.run(rival.claim([b"hot"], never))
+        rival = TurnRecords(self.host, GroupedEngine(self.dictionary), now_ms, 0.999)
+        self.gateways.run(rival.write([b"hot"], never))
 
     def longest(self, key):
         seconds = []
@@ -265,16 +265,16 @@ class ClaimTests(HotKeyCase):
             seconds.append(self.host.seconds() - began)
         return max(seconds)
 
-    def test_the_claimant_dies(self):
-        self.claim(0)
+    def test_a_gateway_dies_in_its_turn(self):
+        self.write_turn_record(0)
         self.assertLess(self.longest("cold"), 0.05)
-        self.assertTrue(0.5 < self.longest("hot") < CLAIM_MS / 1000 + 0.05)
+        self.assertTrue(0.5 < self.longest("hot") < TURN_MS / 1000 + 0.05)
         self.assertLess(self.longest("hot"), 0.05)
 
     def test_its_clock_is_far_ahead(self):
-        self.claim(3_600_000)
+        self.write_turn_record(3_600_000)
         self.assertLess(self.longest("hot"), 0.05)
 
     def test_a_commit_ends_it(self):
         self.rate((1, 64), lambda client: client.increment("hot"))
-        self.assertNotIn(CLAIM, self.dictionary.all_keys())
+        self.assertNotIn(TURN_RECORD, self.dictionary.all_keys())

@@ -7,7 +7,7 @@ A lock is a key. Its value names the holder, and its time to live is the *lease*
 * renew and give back: `kvtwist.client.recipes.renewal`.
 * wait for it: `KV.wait`. If the key is still free after a short pause, `KV.add`.
 
-A client that has waited long gets the next turn (`kvtwist.client.recipes.lock_claim`).
+A client that has waited long gets the next turn (`kvtwist.client.recipes.lock_reservation`).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from kvtwist.client.recipes.acquisition import (
 )
 from kvtwist.client.recipes.arguments import checked_lease, checked_wait
 from kvtwist.client.recipes.held import HeldLock
-from kvtwist.client.recipes.lock_claim import Claim
+from kvtwist.client.recipes.lock_reservation import Reservation
 from kvtwist.client.recipes.outages import (
     persist,
     wait_for_change,
@@ -53,7 +53,7 @@ this time. Then most of them see that another client has the lock, and write not
 doubles whenever another client was faster, so it fits the number of clients."""
 PAUSE_SECONDS_MAX: Final = 0.04
 YIELD_SECONDS: Final = 0.1
-"""While another waiter has claimed a free lock, a client looks at the claim this often."""
+"""While another waiter has reserved a free lock, a client looks at the reservation this often."""
 
 
 def hold(
@@ -100,17 +100,17 @@ class Lock(Acquisition[HeldLock]):
         self._value = None if value is None else checked_bytes("value", value)
 
     async def _take(self) -> HeldLock:
-        self._claim = Claim(self._kv, self._key, self._ttl_seconds)
+        self._reservation = Reservation(self._kv, self._key, self._ttl_seconds)
         end_seconds = self._seconds() + self._wait_seconds
         try:
             held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)
         except LockTaken:
-            await self._claim.leave()  # the program may exit next
+            await self._reservation.leave()  # the program may exit next
             raise
         except Exception:
-            self._claim.leave()
+            self._reservation.leave()
             raise
-        self._claim.leave()
+        self._reservation.leave()
         return held
 
     async def _give_back(self, held: HeldLock) -> None:
@@ -119,7 +119,7 @@ class Lock(Acquisition[HeldLock]):
     async def _compete(self, end_seconds: float) -> HeldLock:
         kv, key, ttl_seconds, lost_races = self._kv, self._key, self._ttl_seconds, 0
         while True:
-            if await self._claim.is_anothers():
+            if await self._reservation.is_anothers():
                 record = await kv.get(key) or await self._wait_until_taken(end_seconds)
             else:
                 began = self._seconds()
@@ -135,8 +135,8 @@ class Lock(Acquisition[HeldLock]):
                     continue
             pause_seconds = backoff(lost_races, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             while record is not None:
-                self._claim.join(record.version)
-                await self._claim.rest((end_seconds - self._seconds()) / 2)
+                self._reservation.join(record.version)
+                await self._reservation.rest((end_seconds - self._seconds()) / 2)
                 record = await self._wait_until_free(record, end_seconds, pause_seconds)
             lost_races += 1
 
@@ -145,8 +145,8 @@ class Lock(Acquisition[HeldLock]):
         return self._value is None and (self._key, record.value) in self._written
 
     async def _wait_until_taken(self, end_seconds: float) -> Record | None:
-        """Leave the free lock to the claimant. Returns the next holder, or ``None`` when it is time
-        to look at the claim again.
+        """Leave the free lock to the reserving waiter. Returns the next holder, or ``None`` when it
+        is time to look at the reservation again.
 
         :raises LockTaken: at *end_seconds*.
         """
@@ -172,7 +172,7 @@ class Lock(Acquisition[HeldLock]):
             record = await wait_for_change(self._kv, self._key, holder.version, end_seconds)
         except TimeoutError as error:
             raise self._taken_by(holder) from error
-        if record is not None or self._claim.is_mine:
+        if record is not None or self._reservation.is_mine:
             return record
         waiting = self._kv.wait(self._key, 0, is_known=True)
         waiting.addTimeout(self._kv.random() * pause_seconds, self._kv.reactor)

@@ -31,7 +31,7 @@ ABSENT: Final = 0
 """The revision in a condition that there is no such key."""
 NO_LEASE: Final = 0
 CLUSTER: Final = b"kvtwist/cluster"
-CLAIM: Final = b"kvtwist/claim"
+TURN_RECORD: Final = b"kvtwist/claim"
 """Transactions that change it have no conditions on it, and only the last change matters."""
 DATA: Final = b"kvtwist/data/"
 """The prefix of the keys whose changes an engine reports."""

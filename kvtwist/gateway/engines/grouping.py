@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.errors import EngineUnavailable, Refused
 from kvtwist.gateway.engines import (
-    CLAIM,
+    TURN_RECORD,
     CountLeased,
     Entry,
     ExternalEngine,
@@ -218,7 +218,7 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
         transaction = waiting[0].item
         revisions, changes = transaction.revisions, transaction.changes
         keys = {*revisions, *changes}
-        keys.discard(CLAIM)
+        keys.discard(TURN_RECORD)
         parts += max(len(revisions) + len(transaction.at_most), len(changes))
         size_bytes += 2 * sum(map(len, keys))
         for each in changes.values():

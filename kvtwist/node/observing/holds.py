@@ -1,9 +1,9 @@
 """Makes writers wait from one round of an atomic read to the next, if they keep disturbing it.
 
-A *hold* is a shared claim in the leader's lock queue. It may end at any time, or never begin: only
+A *hold* is a shared entry in the leader's lock queue. It may end at any time, or never begin: only
 the comparison of the rounds makes a read atomic. Any client that may read can ask for one, so:
 
-1. **It gives way to an older claim.** Its age is the client's word, up to `AGE_SECONDS_MAX`.
+1. **It gives way to an older queue entry.** Its age is the client's word, up to `AGE_SECONDS_MAX`.
 2. **All holds of a partition end together**, `HOLD_SECONDS_MAX` after the first at the latest. So
    waiting writes get their turn, however the holds overlap.
 3. **They have `BYTES_MAX` of a node's memory.** Further rounds read without one.
@@ -19,7 +19,7 @@ from kvtwist.errors import KvtwistError
 from kvtwist.node.observing.partitions import observe_replica
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.transactions.ages import AGE_PER_SECOND, Ages
 
@@ -38,7 +38,7 @@ _Name: TypeAlias = tuple[int, int]
 @dataclass(slots=True)
 class _Hold:
     replica: Partition
-    claim: Claim
+    queue_entry: QueueEntry
     size_bytes: int
 
 
@@ -85,10 +85,10 @@ class Holds:
         waited_seconds = min(AGE_SECONDS_MAX, (request.arguments["waited_ms"] or 0) / 1000)
         age = self._ages.new() - int(waited_seconds * AGE_PER_SECOND)
         turn = partial(self._turn, request, name)
-        claim = Claim(keys, age, (number, 0), turn, lambda _: self._end(name))
-        self._holds[name] = _Hold(replica, claim, size_bytes)
+        queue_entry = QueueEntry(keys, age, (number, 0), turn, lambda _: self._end(name))
+        self._holds[name] = _Hold(replica, queue_entry, size_bytes)
         self._size_bytes += size_bytes
-        replica.lock_queue.add(claim, WAIT_TICKS)
+        replica.lock_queue.add(queue_entry, WAIT_TICKS)
         return True
 
     def _turn(self, request: ObserveRequest, name: _Name, error: KvtwistError | None) -> None:
@@ -132,5 +132,5 @@ class Holds:
                 if granted.timer.active():
                     granted.timer.cancel()
         queue = hold.replica.lock_queue
-        if not queue.refuse(hold.claim):
-            queue.release(hold.claim)
+        if not queue.refuse(hold.queue_entry):
+            queue.release(hold.queue_entry)

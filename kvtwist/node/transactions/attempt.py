@@ -18,7 +18,7 @@ from kvtwist.core.state.plan import join
 from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare
 from kvtwist.core.text import quoted
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
-from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.node.transactions.gate import Ticket
@@ -258,10 +258,10 @@ class Attempt:
             return
         self._request.last_error = locked
         turn = self._waiting = Deferred()
-        claim = Claim(keys, self._request.age, (self._home, self._index), self._go_on)
-        queue.add(claim, queue_ticks(self._deadline - self._router.seconds()))
+        queue_entry = QueueEntry(keys, self._request.age, (self._home, self._index), self._go_on)
+        queue.add(queue_entry, queue_ticks(self._deadline - self._router.seconds()))
         if error := await turn:
-            queue.release(claim)
+            queue.release(queue_entry)
             raise error
 
     def _propose(self, decision: Commit) -> Deferred[Answer]:

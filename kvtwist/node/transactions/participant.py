@@ -23,7 +23,7 @@ from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step, stamped
 from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused, Unavailable
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.requests.router import Router
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.node.transactions.ages import Ages
@@ -128,11 +128,11 @@ class Participants:
             number, TransactionStep, arguments, deadline, here, attempts
         )
 
-    def _wound(self, claim: Claim) -> None:
+    def _wound(self, queue_entry: QueueEntry) -> None:
         """Not before its vote: most transactions need no more than that to commit."""
-        if claim.is_prepared and claim.id not in self._wounding:
-            self._wounding.add(claim.id)
-            self._work.run(self._tell_of_wound(*claim.id))
+        if queue_entry.is_prepared and queue_entry.id not in self._wounding:
+            self._wounding.add(queue_entry.id)
+            self._work.run(self._tell_of_wound(*queue_entry.id))
 
     async def _tell_of_wound(self, home: int, index: int) -> None:
         arguments, deadline = {"index": index}, self._router.seconds() + QUEUE_SECONDS_MAX
@@ -202,13 +202,13 @@ class Participants:
     async def _resolve(self, number: int, resolve: Resolve) -> None:
         replica, id = self._partitions.leading_replica(number), (resolve.home, resolve.index)
         queue = replica.lock_queue
-        claim = queue.of_transactions.get(id)
-        is_proposed = claim is not None and not queue.refuse(claim)
+        queue_entry = queue.of_transactions.get(id)
+        is_proposed = queue_entry is not None and not queue.refuse(queue_entry)
         if resolve.vote == ABORT and not is_proposed and id not in replica.transactions.intents:
             return
         resolving = self.propose(number, resolve)
-        if claim is not None:
-            queue.release(claim)
+        if queue_entry is not None:
+            queue.release(queue_entry)
         await resolving
 
     async def _vote_in_turn(self, number: int, step: Prepare, deadline: float, age: int) -> Voted:
@@ -218,22 +218,22 @@ class Participants:
         if (earlier and not queue.refuse(earlier)) or id in replica.transactions.intents:
             return await self._vote(number, step, deadline)  # a copy of it has had its turn
         turn: Deferred[KvtwistError | None] = Deferred()
-        claim = Claim(step.part.uses(), age, id, turn.callback, self._wound)
-        queue.of_transactions[id] = claim
+        queue_entry = QueueEntry(step.part.uses(), age, id, turn.callback, self._wound)
+        queue.of_transactions[id] = queue_entry
         try:
-            queue.add(claim, queue_ticks(deadline - self._router.seconds()))
+            queue.add(queue_entry, queue_ticks(deadline - self._router.seconds()))
             if error := await turn:
                 raise copy(error)  # this frame has *error*, so its traceback would make a cycle
             voted = await self._vote(number, step, deadline)
         except Exception:  # not when it is collected: that would resume others on a dead node
-            queue.release(claim)
+            queue.release(queue_entry)
             raise
-        claim.is_prepared = voted.index != ABORT
-        if not claim.is_prepared:
-            queue.release(claim)
+        queue_entry.is_prepared = voted.index != ABORT
+        if not queue_entry.is_prepared:
+            queue.release(queue_entry)
         self._leaderships.of(replica).had_quorum_at = self._router.seconds()
-        if claim.is_wounded:
-            self._wound(claim)
+        if queue_entry.is_wounded:
+            self._wound(queue_entry)
         return voted
 
     async def _vote(self, number: int, step: Prepare, deadline: float) -> Voted:

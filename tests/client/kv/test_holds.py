@@ -7,7 +7,7 @@ from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Increment, Put
 from kvtwist.node.observing import holds
-from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.kv.atomic_reads import AtomicReadCase
 from tests.cluster import CLIENT_IP
@@ -95,13 +95,13 @@ class WriterTests(HoldCase):
         self.result(self.client.batch(Put(a, "2"), Put(beside, "2")))
         self.result(self.transfer(self.client, 0))
 
-    def test_an_older_claim_ends_it(self):
+    def test_an_older_queue_entry_ends_it(self):
         self.result(self.hold(self.a))
         [queue] = [
             each.lock_queue for each in self.replicas().partitions.values() if each.lock_queue.held
         ]
         turns = []
-        queue.add(Claim({self.a: True}, 0, (0, 0), turns.append), 1)
+        queue.add(QueueEntry({self.a: True}, 0, (0, 0), turns.append), 1)
         self.assertEqual((turns, self.held()), ([None], []))
 
     def test_memory(self):

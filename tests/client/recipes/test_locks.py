@@ -21,7 +21,7 @@ from twisted.internet.task import Clock, deferLater
 from kvtwist.client import Client, Condition, Delete, HeldLock, Lock, Put
 from kvtwist.client.fanout.node_calls import NodeCalls
 from kvtwist.client.kv.watching.waits import KeyWaits
-from kvtwist.client.recipes.lock_claim import SUFFIX
+from kvtwist.client.recipes.lock_reservation import SUFFIX
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import (
     ConditionsFailed,
@@ -40,7 +40,7 @@ from tests.wire.loopback import Outcome
 
 OTHER_IP = "10.0.1.2"
 KEY = "{report}:lock"
-CLAIM = KEY + SUFFIX.decode()
+RESERVATION = KEY + SUFFIX.decode()
 
 
 class LockCase(DurableCase):
@@ -63,7 +63,7 @@ class LockCase(DurableCase):
         return lock, self.result(lock.take())
 
     def until_add(self, client: Client) -> float:
-        """Run until *client* has looked for a claim, and adds the key. Returns that time."""
+        """Run until *client* has looked for a reservation, and adds the key. Returns that time."""
         add, clock, times = client._kv.add, self.cluster.network.clock, []
 
         def noted(*arguments: Any, **options: Any) -> Deferred[Any]:
@@ -348,7 +348,7 @@ class FairnessTests(LockCase):
         workers = [Outcome(Deferred.fromCoroutine(work(*each))) for each in enumerate(clients)]
         self.cluster.run(30.0)
         self.assertEqual([(each.ends, each.answer) for each in workers], [(1, None)] * len(clients))
-        self.assertEqual((self.get(KEY), self.get(CLAIM)), (None, None))
+        self.assertEqual((self.get(KEY), self.get(RESERVATION)), (None, None))
         return longest
 
     def clients(self, count: int) -> list[Client]:
@@ -371,7 +371,7 @@ class FairnessTests(LockCase):
         self.assertLess(self.loop(self.clients(2), 0.1, wait_seconds=0)[0], 1.0)
 
     def queue(self, **options: Any) -> tuple[Lock, Deferred[HeldLock], Outcome]:
-        """A holder, a waiter that has the claim, and a later waiter."""
+        """A holder, a waiter that has the reservation, and a later waiter."""
         lock, _ = self.take()
         first = self.other.lock(KEY, **options).take()
         self.cluster.run(1.0)
@@ -379,23 +379,23 @@ class FairnessTests(LockCase):
         self.cluster.run(5.0)
         return lock, first, second
 
-    def test_the_claimant_is_next(self) -> None:
-        """The claim lasts as long as its waiter waits."""
+    def test_the_reserving_waiter_is_next(self) -> None:
+        """The reservation lasts as long as its waiter waits."""
         lock, first, second = self.queue()
         self.result(lock.give_back())
         self.cluster.run(0.02)
         self.successResultOf(first)
         self.assertEqual(second.ends, 0)
 
-    def test_the_claimant_dies(self) -> None:
-        """A dead waiter delays the others until its claim expires."""
+    def test_the_reserving_waiter_dies(self) -> None:
+        """A dead waiter delays the others until its reservation expires."""
         lock, _, second = self.queue()
         self.cluster.network.crash(OTHER_IP)
         self.result(lock.give_back())
         self.cluster.run(4.2)
         self.assertIsInstance(second.answer, HeldLock)
 
-    def test_the_claimant_gives_up(self) -> None:
+    def test_the_reserving_waiter_gives_up(self) -> None:
         """A waiter that is cancelled, or whose time is up, delays nobody."""
         lock, first, second = self.queue()
         first.cancel()
@@ -405,10 +405,10 @@ class FairnessTests(LockCase):
         self.assertIsInstance(second.answer, HeldLock)
         self.cluster.run(0.1)
         self.assertRaises(LockTaken, self.result, self.other.lock(KEY, wait_seconds=1).take())
-        self.assertIsNone(self.get(CLAIM))
+        self.assertIsNone(self.get(RESERVATION))
 
-    def test_a_client_without_claims(self) -> None:
-        """Another client only adds the key. Then the claimant waits for it."""
+    def test_a_client_without_reservations(self) -> None:
+        """Another client only adds the key. Then the reserving waiter waits for it."""
         _, first, _ = self.queue()
         self.result(self.client.batch(Delete(KEY), Put(KEY, "no claimant", ttl_seconds=10)))
         self.cluster.run(5.0)
@@ -417,7 +417,7 @@ class FairnessTests(LockCase):
         self.result(first)
 
     def test_rights_for_the_lock_only(self) -> None:
-        """A certificate for the lock's key is enough for its claim, in another partition."""
+        """A certificate for the lock's key is enough for its reservation, in another partition."""
         cluster = DurableCluster(1, partitions=16)
         cluster.certificates = Certificates()
         cluster.found()
@@ -430,9 +430,9 @@ class FairnessTests(LockCase):
         result_of(lock.give_back())
         result_of(waiting)
 
-    def test_no_claim_is_possible(self) -> None:
-        """A lock works if the key of its claim is too long, or a program uses that key."""
-        self.result(self.client.put(CLAIM, "99999 of a program"))
+    def test_no_reservation_is_possible(self) -> None:
+        """A lock works if the key of its reservation is too long, or a program uses that key."""
+        self.result(self.client.put(RESERVATION, "99999 of a program"))
         for key in (KEY, "k" * 4096):
             lock = self.client.lock(key)
             self.result(lock.take())
@@ -440,7 +440,7 @@ class FairnessTests(LockCase):
             self.cluster.run(3.0)
             self.result(lock.give_back())
             self.result(waiting)
-        self.assertEqual(self.get(CLAIM), b"99999 of a program")
+        self.assertEqual(self.get(RESERVATION), b"99999 of a program")
 
 
 class HeldTests(LockCase):

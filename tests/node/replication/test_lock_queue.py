@@ -5,12 +5,12 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import KeyLocked
-from kvtwist.node.replication.serving.lock_queue import Claim, LockQueue
+from kvtwist.node.replication.serving.lock_queue import LockQueue, QueueEntry
 
 
 class LockQueueTests(SynchronousTestCase):
     def setUp(self):
-        self.queue, self.claims = LockQueue(), {}
+        self.queue, self.queue_entries = LockQueue(), {}
         self.turns, self.wounded, self.refused = [], [], []
 
     def add(self, age, keys, holds=True, ticks=9):
@@ -21,13 +21,13 @@ class LockQueueTests(SynchronousTestCase):
 
         wanted = {key.lower().encode(): key.isupper() for key in keys}
         wound = (lambda _: self.wounded.append(age)) if holds else None
-        self.claims[age] = Claim(wanted, age, (0, age), resume, wound)
-        self.queue.add(self.claims[age], ticks)
+        self.queue_entries[age] = QueueEntry(wanted, age, (0, age), resume, wound)
+        self.queue.add(self.queue_entries[age], ticks)
 
     def after(self, age):
         """The turns that follow its release."""
         self.turns.clear()
-        self.queue.release(self.claims.pop(age))
+        self.queue.release(self.queue_entries.pop(age))
         return [*self.turns]
 
     def test_oldest_first_and_one_at_a_time(self):
@@ -66,17 +66,17 @@ class LockQueueTests(SynchronousTestCase):
         self.add(0, "A")
         for age in range(1, 1200):
             self.add(age, "A")
-            self.claims[age].resume = lambda _, age=age: self.after(age)
+            self.queue_entries[age].resume = lambda _, age=age: self.after(age)
         self.after(0)
-        self.assertEqual((self.claims, self.queue.held), ({}, {}))
+        self.assertEqual((self.queue_entries, self.queue.held), ({}, {}))
 
     def test_random(self):
         """Nobody waits needlessly, and no exclusive holder has company."""
         random, queue = Random(1), self.queue
         for age in random.sample(range(1000), 1000):
             self.add(age, random.sample("abcdABCD", random.randint(1, 3)), random.random() < 0.7)
-            while self.claims and random.random() < len(self.claims) / 20:
-                self.after(random.choice([*self.claims]))
+            while self.queue_entries and random.random() < len(self.queue_entries) / 20:
+                self.after(random.choice([*self.queue_entries]))
                 self.assertTrue(all(map(queue._obstacle, queue._waiting)))
             for holders in queue.held.values():
                 self.assertTrue(len(holders) == 1 or not any(holders.values()))

@@ -7,7 +7,7 @@ from kvtwist.errors import ManyFailed, TooLarge
 from kvtwist.node.replication.log import large_writes
 from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 from kvtwist.node.replication.serving.group_log import GroupLog
-from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.requests.joined_writes import KEYS_MAX
 from kvtwist.storage.read_load import ReadLoad
 from tests.durable import DurableCase, partitions_of
@@ -76,12 +76,12 @@ class JoinedTests(JoinedCase):
         number = partition_of(b"key:7", self.partitions)
         replicas = [partitions_of(node).replicas.partitions for node in self.cluster.nodes.values()]
         (queue,) = [each[number].lock_queue for each in replicas if each[number].leads]
-        claim = Claim({b"key:7": True}, 0, (0, 1), lambda _: None, lambda _: None)
-        queue.add(claim, 1)
+        queue_entry = QueueEntry({b"key:7": True}, 0, (0, 1), lambda _: None, lambda _: None)
+        queue.add(queue_entry, 1)
         putting = self.client.put_many(ITEMS)
         self.cluster.run(0.5)
         self.assertEqual(ITEMS.keys() - self.stored(ITEMS), {"key:7"})
-        queue.release(claim)
+        queue.release(queue_entry)
         self.assertEqual(self.result(putting).keys(), ITEMS.keys())
 
     def test_the_answers_survive_a_restart(self):

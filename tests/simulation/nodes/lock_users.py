@@ -24,7 +24,7 @@ STATE: Final = b"{work}:state"
 TTL_SECONDS: Final = 1.0
 TIMEOUT_SECONDS: Final = 2.0
 _REQUESTS: Final = 2
-"""To take a lock, a client reads the claim and adds the key. Faults must hit both."""
+"""To take a lock, a client reads the reservation and adds the key. Faults must hit both."""
 
 
 class LockUsers:

@@ -106,7 +106,7 @@ class TransactionSimulation(Simulation):
                 if held.locks or held.intents or held.coordinated:
                     yield f"{name}: partition {each.number}: {held.locks}, {held.coordinated}"
                 if each.lock_queue.held:
-                    yield f"{name}: partition {each.number}: claims on {[*each.lock_queue.held]}"
+                    yield f"{name}: partition {each.number}: locks on {[*each.lock_queue.held]}"
 
     def _must_read_banks(self) -> None:
         """Until all leases have expired, which a lock may have put off."""

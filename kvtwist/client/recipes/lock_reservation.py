@@ -1,19 +1,20 @@
-"""Fairness for locks: the longest waiter claims the next turn.
+"""Fairness for locks: the longest waiter reserves the next turn.
 
 Clients race for a free lock, and the last holder usually wins. So a client that has waited for
-`PATIENCE_SECONDS` writes a *claim*, and the others leave a free lock to it. Go's ``sync.Mutex``
-changes to a starvation mode in the same way.
+`PATIENCE_SECONDS` writes a *reservation*, and the others leave a free lock to it. Go's
+``sync.Mutex`` changes to a starvation mode in the same way.
 
-* The claim is a key that begins with the lock's, so whoever may write the lock may write it, too.
+* The reservation is a key that begins with the lock's, so whoever may write the lock may write it,
+  too.
 * Its value is the waiter's *ticket*: the version that the lock had when it began to wait. A waiter
-  replaces a claim with a higher ticket. Later waiters have higher ones, so none is overtaken for
-  ever.
-* Only the claimant writes while the lock is held. It renews the claim, and deletes it when it has
-  the lock or gives up. The claim of a dead waiter expires.
-* A waiter that is passed again and again *rests* between two looks, unless it has the claim.
+  replaces a reservation with a higher ticket. Later waiters have higher ones, so none is overtaken
+  for ever.
+* Only the reserving waiter writes while the lock is held. It renews the reservation, and deletes it
+  when it has the lock or gives up. The reservation of a dead waiter expires.
+* A waiter that is passed again and again *rests* between two looks, unless it has the reservation.
   Otherwise each turn would cost requests of all waiters.
 
-A claim is only advice. Mutual exclusion rests on the lock's own key, so every error here is
+A reservation is only advice. Mutual exclusion rests on the lock's own key, so every error here is
 ignored.
 """
 
@@ -37,15 +38,17 @@ from kvtwist.errors import KvtwistError, VersionMismatch
 
 SUFFIX: Final = b":kvtwist-waiter"
 PATIENCE_SECONDS: Final = 0.25
-"""Shorter waits write no claim."""
+"""Shorter waits write no reservation."""
 TTL_SECONDS_MAX: Final = 3.0
 SPREAD_SECONDS: Final = 0.05
-"""All waiters notice at once that a claim is gone. Each pauses for a random part of this time."""
+"""All waiters notice at once that a reservation is gone. Each pauses for a random part of this
+time."""
 DELAY_SECONDS_MAX: Final = 0.5
-"""The claim can be in another partition than the lock. If that is unavailable, the lock waits for
-it no longer than this."""
+"""The reservation can be in another partition than the lock. If that is unavailable, the lock waits
+for it no longer than this."""
 RACES_MAX: Final = 3
-"""After so many lost races a waiter overwrites the claim. With a slow network it would lose all."""
+"""After so many lost races a waiter overwrites the reservation. With a slow network it would lose
+all."""
 QUICK_TURN_SECONDS: Final = 0.1
 QUICK_TURN_WEIGHT: Final = 4.0
 SLOW_TURN_WEIGHT: Final = 0.25
@@ -59,8 +62,8 @@ It doubles with each further unit of weight, up to half of the time that the wai
 _Result = TypeVar("_Result")
 
 
-class Claim:
-    """One waiter's part in the claim of a lock.
+class Reservation:
+    """One waiter's part in the reservation of a lock.
 
     :param ttl_seconds: of the lock.
     """
@@ -95,7 +98,7 @@ class Claim:
         return record is not None and _ticket(record) is not None and not self._wrote(record)
 
     def join(self, ticket: int) -> None:
-        """Begin to compete for the claim. Later calls change nothing."""
+        """Begin to compete for the reservation. Later calls change nothing."""
         if self._running is None:
             self._name = unique_name()
             self._joined = self._looked = self._kv.seconds()
@@ -116,7 +119,8 @@ class Claim:
         return min(seconds, waited_seconds / 2)
 
     def leave(self) -> Deferred[None]:
-        """Stop competing. Fires when this waiter's claim is deleted, or the attempt takes long."""
+        """Stop competing. Fires when this waiter's reservation is deleted, or the attempt takes
+        long."""
         self._has_left = True
         if self._running is None:
             return succeed(None)
@@ -149,7 +153,7 @@ class Claim:
                 await self._kv.delete(self._key, version=self._version)
 
     async def _compete(self, ticket: int) -> None:
-        """Write the claim, or wait until that of an earlier waiter changes."""
+        """Write the reservation, or wait until that of an earlier waiter changes."""
         await self._pause(self._kv.random() * max(SPREAD_SECONDS, self._rest_seconds()))
         record = await self._until_left(self._read())
         if record is not None and self._wrote(record):
@@ -174,7 +178,8 @@ class Claim:
             self._lost_races += 1
 
     async def _renew(self) -> None:
-        """Keep the claim for a third of its time, or notice that another waiter has replaced it."""
+        """Keep the reservation for a third of its time, or notice that another waiter has replaced
+        it."""
         kv, key, version = self._kv, self._key, self._version
         with suppress(VersionMismatch):
             try:
@@ -205,7 +210,7 @@ class Claim:
 
 
 def _ticket(record: Record) -> int | None:
-    """``None`` if the record is no claim. It is neither obeyed nor replaced then."""
+    """``None`` if the record is no reservation. It is neither obeyed nor replaced then."""
     digits = record.value.partition(b" ")[0]
-    is_claim = record.ttl_seconds is not None and digits.isdigit() and len(digits) < 20
-    return int(digits) if is_claim else None
+    is_reservation = record.ttl_seconds is not None and digits.isdigit() and len(digits) < 20
+    return int(digits) if is_reservation else None

@@ -2,13 +2,13 @@
 
 Of two rounds that have read the same key, the first to commit wins, and that is nearly always the
 smaller one. So one busy client could starve hundreds at another gateway. Therefore, while a key has
-*rivals*, a larger round *claims* it in ``kvtwist/claim``, and deletes the claim with its commit.
-The other gateways' rounds give way.
+*rivals*, a larger round writes a *turn record* for it in ``kvtwist/claim``, and deletes that with
+its commit. The other gateways' rounds give way.
 
-A claim is only advice: safety rests on the conditions of each commit. So it does no harm that a
-later claim replaces it. ::
+A turn record is only advice: safety rests on the conditions of each commit. So it does no harm that
+a later turn record replaces it. ::
 
-    claim = gateway (8 bytes)  end, in Unix ms (8)  CRC-32 of each key (4 each)
+    turn record = gateway (8 bytes)  end, in Unix ms (8)  CRC-32 of each key (4 each)
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
-from kvtwist.gateway.engines import CLAIM, Entry, NewEntry, Transaction
+from kvtwist.gateway.engines import TURN_RECORD, Entry, NewEntry, Transaction
 from kvtwist.gateway.engines.grouping import GroupedEngine, IsLate
 
-CLAIM_MS: Final = 1000
+TURN_MS: Final = 1000
 POLL_SECONDS: Final = 0.01
 RIVAL_SECONDS: Final = 2.0
 """A key has rivals for so long after a sign of them."""
 BUSY_ROUNDS: Final = 4
 BUSY_SECONDS: Final = 0.5
 LOOK_SECONDS: Final = 0.05
-"""A blind put never loses, so it would notice no rival. Hence a gateway looks for a claim so often
-while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
+"""A blind put never loses, so it would notice no rival. Hence a gateway looks for a turn record so
+often while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
 
 _HEAD: Final = Struct(">QQ")
 
 
-class Claims:
+class TurnRecords:
     """:param now_ms: the wall clock.
     :param draw: from 0 to 1, and another at each gateway.
     """
@@ -77,31 +77,31 @@ class Claims:
 
     async def _look(self, keys: Iterable[bytes], is_late: IsLate) -> None:
         with suppress(KvtwistError):
-            (entry,) = await self._engine.read([CLAIM], True, is_late)
-            self.note_rivals(self._claimed(entry, keys))
+            (entry,) = await self._engine.read([TURN_RECORD], True, is_late)
+            self.note_rivals(self._in_others_turn(entry, keys))
 
     async def give_way(self, keys: Sequence[bytes], is_late: IsLate) -> None:
-        """Wait for the end of another gateway's claim to one of *keys*, not for the next one."""
-        (first,) = (entry,) = await self._engine.read([CLAIM], is_late=is_late)
-        while entry == first and self._claimed(entry, keys):
+        """Wait for the end of another gateway's turn at one of *keys*, not for the next one."""
+        (first,) = (entry,) = await self._engine.read([TURN_RECORD], is_late=is_late)
+        while entry == first and self._in_others_turn(entry, keys):
             self.note_rivals(keys)
             await deferLater(self._reactor, POLL_SECONDS)
-            (entry,) = await self._engine.read([CLAIM], is_late=is_late)
+            (entry,) = await self._engine.read([TURN_RECORD], is_late=is_late)
 
-    def _claimed(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
-        """Return the *keys* that another gateway claims in *entry*."""
-        claim = entry.data if entry else b""
-        gateway, end_ms = _HEAD.unpack_from(claim.ljust(_HEAD.size, b"\0"))
-        if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * CLAIM_MS:
+    def _in_others_turn(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the *keys* that another gateway has a turn at in *entry*."""
+        turn_record = entry.data if entry else b""
+        gateway, end_ms = _HEAD.unpack_from(turn_record.ljust(_HEAD.size, b"\0"))
+        if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * TURN_MS:
             return []  # a clock may be far ahead
-        hashes = {claim[at : at + 4] for at in range(_HEAD.size, len(claim), 4)}
+        hashes = {turn_record[at : at + 4] for at in range(_HEAD.size, len(turn_record), 4)}
         return [key for key in keys if _hash(key) in hashes]
 
-    async def claim(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+    async def write(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """:raises NotDone: when the engine fails."""
-        data = _HEAD.pack(self._me, self._now_ms() + CLAIM_MS) + b"".join(map(_hash, keys))
+        data = _HEAD.pack(self._me, self._now_ms() + TURN_MS) + b"".join(map(_hash, keys))
         try:
-            await self._engine.write(Transaction({}, {CLAIM: NewEntry(data)}), is_late, True)
+            await self._engine.write(Transaction({}, {TURN_RECORD: NewEntry(data)}), is_late, True)
         except OutcomeUnknown as error:  # the clients' own writes have not begun
             raise EngineUnavailable(f"{self._engine.name} confirms no write") from error
 
