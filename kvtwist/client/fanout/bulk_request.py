@@ -138,7 +138,7 @@ class BulkRequest(Scatter, Generic[_Key]):
         )
 
     def is_apart(self, part: Part) -> bool:
-        """Reads return to their node's lane: each box more can be a full answer more."""
+        """Reads return to their node's queue: each box more can be a full answer more."""
         return super().is_apart(part) if self._is_write else part.partition.is_doubtful
 
     def is_unknown(self, index: int) -> bool:

@@ -1,9 +1,9 @@
 """Sends a read of a few keys as one plain request, if they have one leader.
 
-The lanes and tasks of a `kvtwist.client.fanout.scatter.Scatter` cost more than such a read. So a
-`PlainRead` makes the first attempt that a `Scatter` would make, and builds none if the answer has
-all results. It has no retries or errors of its own: after any other outcome, a `Scatter` takes over
-that outcome, the deadline, and the places in the window and in the `CallLimit`.
+The node queues and tasks of a `kvtwist.client.fanout.scatter.Scatter` cost more than such a read.
+So a `PlainRead` makes the first attempt that a `Scatter` would make, and builds none if the answer
+has all results. It has no retries or errors of its own: after any other outcome, a `Scatter` takes
+over that outcome, the deadline, and the places in the window and in the `CallLimit`.
 """
 
 from __future__ import annotations

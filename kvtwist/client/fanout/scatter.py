@@ -1,9 +1,9 @@
 """The loop of all calls with many keys: group by node, send, and regroup the keys that failed.
 
-Keys wait in *lanes*. A box is filled only when its lane's window admits it, so it takes the latest
-guesses into account. Each node has a lane. But a node answers a box only when all its keys have a
-result. So a partition whose leader is in doubt has a lane of its own, in which all calls together
-send one *probe* at a time. One that waits for a session leaves its lane, too.
+Keys wait in *node queues*. A box is filled only when its queue's window admits it, so it takes the
+latest guesses into account. Each node has a queue. But a node answers a box only when all its keys
+have a result. So a partition whose leader is in doubt has a queue of its own, in which all calls
+together send one *probe* at a time. One that waits for a session leaves its queue, too.
 
 A key is known by its *index* in the call, which is faster than a dictionary of keys.
 """
@@ -35,7 +35,7 @@ from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import WRITES
 from kvtwist.wire.connection.calls import BUSY_EXTRA_SECONDS, is_busy
 
-Lane: TypeAlias = Route | Partition
+Destination: TypeAlias = Route | Partition
 
 
 @dataclass(slots=True, eq=False)
@@ -99,7 +99,7 @@ class Scatter:
         self._failed_at: dict[int, Route | None] = {}  # by partition
         self._leaders = runner.leaders
         self._began = runner.seconds()
-        self._lanes: dict[Lane, list[Part]] = {}
+        self._node_queues: dict[Destination, list[Part]] = {}
         self._tasks: dict[Deferred[None], None] = {}
         self._task_count = 1  # `run` counts as one until it has queued the keys
         self._ended: Deferred[None] = Deferred()
@@ -112,7 +112,7 @@ class Scatter:
         self.runner.call_limit.hand_over(first, self)
 
     def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
-        """Take the next box out of the *parts* of a lane."""
+        """Take the next box out of the *parts* of a queue."""
         raise NotImplementedError
 
     def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
@@ -226,32 +226,41 @@ class Scatter:
         self._conclude(first.window, first.weight, box, len(indexes), errors, 0, *attempt)
 
     def queue(self, parts: Iterable[Part]) -> None:
-        new: dict[Lane, list[Part]] = {}
+        new: dict[Destination, list[Part]] = {}
         for part in parts:
-            lane = self._lane(part)
-            (self._lanes if lane in self._lanes else new).setdefault(lane, []).append(part)
-        self._lanes |= new
-        for lane, waiting in new.items():
-            self.begin(self._drain(lane, waiting))
+            destination = self._destination(part)
+            (self._node_queues if destination in self._node_queues else new).setdefault(
+                destination, []
+            ).append(part)
+        self._node_queues |= new
+        for destination, waiting in new.items():
+            self.begin(self._drain(destination, waiting))
 
-    def _lane(self, part: Part) -> Lane:
+    def _destination(self, part: Part) -> Destination:
         route = self._leaders.guess(part.partition, self.is_stale)
         return part.partition if route.is_down or self.is_apart(part) else route
 
-    async def _drain(self, lane: Lane, parts: list[Part]) -> None:
-        """Send the *parts* of one lane in boxes, each as soon as the lane's window admits it.
+    async def _drain(self, destination: Destination, parts: list[Part]) -> None:
+        """Send the *parts* of one *destination* in boxes, each as soon as the queue's window admits
+        it.
 
-        For each box, the parts whose lane has changed move first. Ordinary boxes then run in
+        For each box, the parts whose queue has changed move first. Ordinary boxes then run in
         parallel. A partition whose leader is in doubt gets one probe at a time, with pauses. If the
         window sheds the call or the time is up, the keys that are left get an error.
         """
         # All calls share this window. An anonymous route has no member, so its address names it.
-        name = lane.number if isinstance(lane, Partition) else lane.member or lane.address
+        name = (
+            destination.number
+            if isinstance(destination, Partition)
+            else destination.member or destination.address
+        )
         window = self.runner.windows.for_boxes((name, self.command.commandName, self.is_stale))
         probes = 0
-        while parts and not self._ended.called and await self._is_admitted(lane, window):
+        while parts and not self._ended.called and await self._is_admitted(destination, window):
             # The guesses may have changed during the wait.
-            if strays := dict.fromkeys([each for each in parts if self._lane(each) is not lane]):
+            if strays := dict.fromkeys(
+                [each for each in parts if self._destination(each) is not destination]
+            ):
                 parts[:] = [each for each in parts if each not in strays]
                 self.queue(strays)
             # Writers wait for an urgent call, so it does not wait for probes.
@@ -259,36 +268,36 @@ class Scatter:
             # The box is empty if its keys have moved, wait for a session, or are sent alone.
             box = self.fill(parts, is_probe)
             if box and not is_probe and not parts:  # the last box needs no task of its own
-                # Close the lane first, so that retries of this box start another `_drain`.
-                del self._lanes[lane]
-                await self._send(lane, window, box)
+                # Close the queue first, so that retries of this box start another `_drain`.
+                del self._node_queues[destination]
+                await self._send(destination, window, box)
                 return
             if box and not is_probe:
-                self.begin(self._send(lane, window, box))
+                self.begin(self._send(destination, window, box))
             elif box:
                 # Each probe may have another key. Count the earlier probes as its failures, so that
                 # the timeout grows.
                 box[0] = replace(box[0], failures=max(box[0].failures, probes))
                 probes += 1
                 # The probe fills the window, so that no other call probes at the same time.
-                await self._send(lane, window, box, ceil(window.limit))
+                await self._send(destination, window, box, ceil(window.limit))
                 is_in_vain = parts and parts[0].partition.is_doubtful
                 if is_in_vain and not await self.runner.pause(probes, self.deadline):
                     break
-        for part in self._lanes.pop(lane):
+        for part in self._node_queues.pop(destination):
             # A key that was sent keeps the error of its last attempt, which explains more.
             unsent = [index for index in part.indexes if index not in self.last_errors]
             self.last_errors |= dict.fromkeys(unsent, window.shed_error())
 
-    async def _is_admitted(self, lane: Lane, window: Window) -> bool:
-        if isinstance(lane, Route) and lane.connection is None:
-            await self._connect_or_avoid(lane)
+    async def _is_admitted(self, destination: Destination, window: Window) -> bool:
+        if isinstance(destination, Route) and destination.connection is None:
+            await self._connect_or_avoid(destination)
         if not self.is_urgent and not window.try_enter(0):
             window.wait(place := Place(), 0, self._began, self.deadline)
             try:
                 await place
             except KvtwistError:  # it is shed: more attempts would only add to the load
-                if isinstance(lane, Route) and lane.link.is_busy:
+                if isinstance(destination, Route) and destination.link.is_busy:
                     self.runner.call_limit.note_refusal(self)
                 return False
         return True
@@ -299,12 +308,14 @@ class Scatter:
         if route.connection is None:
             self._leaders.avoid(route)
 
-    async def _send(self, lane: Lane, window: Window, box: list[Part], weight: int = 0) -> None:
+    async def _send(
+        self, destination: Destination, window: Window, box: list[Part], weight: int = 0
+    ) -> None:
         """Make one attempt with *box*, and pass its outcome to `_conclude`.
 
-        In order: pack the box, count it in *window*, find a node if the lane is a partition, check
-        that the box may still be sent, compute the timeout, and send. An error of the whole request
-        counts for each key.
+        In order: pack the box, count it in *window*, find a node if *destination* is a partition,
+        check that the box may still be sent, compute the timeout, and send. An error of the whole
+        request counts for each key.
 
         :param weight: in the window, instead of the box's own weight. A probe takes the whole
             window.
@@ -312,7 +323,7 @@ class Scatter:
         indexes = [index for part in box for index in part.indexes]
         if self.command not in WRITES:
             indexes.sort()  # as the caller has passed them: a full answer has the first values
-        arguments, own_weight, work = self.pack(indexes, isinstance(lane, Partition))
+        arguments, own_weight, work = self.pack(indexes, isinstance(destination, Partition))
         # An urgent box does not wait for the window, so it takes no place there.
         runner, route, weight = self.runner, None, 0 if self.is_urgent else weight or own_weight
         failures, seconds = max([(part.failures, part.seconds) for part in box])
@@ -320,15 +331,15 @@ class Scatter:
         is_cut_short, sent_at = False, 0.0
         window.add(weight)
         try:
-            # A partition's lane has no fixed node, so take the latest guess.
-            if isinstance(lane, Partition):
+            # A partition's queue has no fixed node, so take the latest guess.
+            if isinstance(destination, Partition):
                 connect_seconds = runner.connect_seconds(self.deadline)
-                lane = await self._leaders.reach(lane, self.is_stale, connect_seconds)
-            if not self.clear_for_sending(box, lane):
+                destination = await self._leaders.reach(destination, self.is_stale, connect_seconds)
+            if not self.clear_for_sending(box, destination):
                 # The keys are queued again. No attempt was made, so there is nothing to learn.
                 window.leave(weight)
                 return
-            route, sent_at = lane, runner.seconds()
+            route, sent_at = destination, runner.seconds()
             left = self.deadline - sent_at
             # If earlier steps of the call have left less than a round trip, a timeout says nothing
             # about the node, and must change no guess.

@@ -21,7 +21,7 @@ from kvtwist.core.swim.members import SILENT_TICKS
 from kvtwist.errors import MalformedRequest
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
-from kvtwist.node.replication.messaging.bulk_lane import BULK_TICKS, HUGE_BYTES, LARGE_BYTES
+from kvtwist.node.replication.messaging.bulk_link import BULK_TICKS, HUGE_BYTES, LARGE_BYTES
 from kvtwist.node.replication.messaging.transport import (
     HOSTS_MAX,
     LARGE_BOX_CONNECTIONS_MAX,

@@ -5,7 +5,7 @@ from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import BulkWrite, encode, operations_of
 from kvtwist.errors import ManyFailed, TooLarge
 from kvtwist.node.replication.log import large_writes
-from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
+from kvtwist.node.replication.messaging.bulk_link import LARGE_BYTES
 from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.requests.joined_writes import KEYS_MAX

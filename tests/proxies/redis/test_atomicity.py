@@ -100,7 +100,7 @@ class ContentionTests(ProxyTestCase):
             self.assertEqual(waits, [(1, True)] * 10, busy)
 
     def test_one_refused_command_fails_no_other(self):
-        """They wait in one lane."""
+        """They wait in one key queue."""
         huge = ["EVAL", "return string.rep('x', 2^30)", 1, "k"]
         replies = [self.connect() for _ in range(4)]
         waiting = [each(huge if n == 2 else "INCR k") for n, each in enumerate(replies)]
@@ -219,7 +219,7 @@ class LowDiskTests(ProxyTestCase):
         self.assertRegex(refused, "^-NOTDONE .*disk space")
         self.assertEqual(rest, [1, *[b"1"] * 8])
 
-    def test_a_lane(self):
+    def test_a_key_queue(self):
         callers = [self.connect() for _ in range(3)]
 
         async def send(delay_seconds, caller, command):
@@ -242,7 +242,7 @@ class OutageTests(ProxyTestCase):
         for node in self.cluster.nodes:
             if node.name != leader.name:
                 node.freeze()
-        # In one lane, the ``SET`` would not be sent if the ``INCR`` arrived first.
+        # In one key queue, the ``SET`` would not be sent if the ``INCR`` arrived first.
         commands = ["SET k 2", "INCR j", "GET k", "MGET k j", "WATCH k", "DBSIZE", "FLUSHDB"]
         callers = [self.connect() for _ in commands]
         began = self.cluster.reactor.seconds()

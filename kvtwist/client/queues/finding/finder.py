@@ -1,7 +1,7 @@
 """Finds jobs that are probably free, for all workers of one client. Only a claim decides.
 
 1. **Workers spread out.** A scan yields a run of free jobs. After a lost claim, the next run begins
-   at a random multiple of `LANE_JOBS` behind the head. Without rivals the order is FIFO.
+   at a random multiple of `SCAN_RANGE_JOBS` behind the head. Without rivals the order is FIFO.
 2. **A scan goes on from the first job that was free.** Finished jobs leave tombstones before that.
    Only now and then does one begin at the head, to find jobs that have come back.
 3. **Idle clients take turns**: the node tells one of them of a change. To ask for the next turn is
@@ -42,8 +42,8 @@ from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
 from kvtwist.runtime.semaphore import Semaphore
 
-LANE_JOBS: Final = 24
-LANES_MAX: Final = 32
+SCAN_RANGE_JOBS: Final = 24
+SCAN_RANGES_MAX: Final = 32
 RUN_JOBS: Final = 48
 FRESH_SECONDS: Final = 10.0
 """A run is out of date after so long."""
@@ -89,7 +89,7 @@ class Finder:
         self._reminder = self._sweep = NEVER
         self._run_seconds = self._head_seconds = self._heard_seconds = -inf
         self._audit_seconds = inf
-        self._lanes = 1.0
+        self._scan_ranges = 1.0
         self._misses = 0
         self._turns = Semaphore(1)
         self._waiting: Deferred[Any] | None = None
@@ -162,7 +162,7 @@ class Finder:
             return
         self._run.clear()
         if is_claimed is not None:
-            self._lanes = min(LANES_MAX, 2 * self._lanes + 1)
+            self._scan_ranges = min(SCAN_RANGES_MAX, 2 * self._scan_ranges + 1)
             self._step_back(kv)
         self._announce(place)  # it may have come back while scans left it out
 
@@ -244,22 +244,24 @@ class Finder:
         start, self._start = b"" if from_head else self._start, None
         if start is None:
             return None
-        skipped = LANE_JOBS * int(kv.random() * self._lanes)
+        skipped = SCAN_RANGE_JOBS * int(kv.random() * self._scan_ranges)
         survey = self._survey(where)
-        wanted = skipped + RUN_JOBS + int(self._lanes) + len(self._claiming)
+        wanted = skipped + RUN_JOBS + int(self._scan_ranges) + len(self._claiming)
         try:
-            free = await survey.free_jobs(start if self._lanes > 1 else _before(start), wanted)
+            free = await survey.free_jobs(
+                start if self._scan_ranges > 1 else _before(start), wanted
+            )
         except Exception:
             self._announce(start)
             raise
         self._note(survey, began if not start else None)
         if not free:
             return None
-        self._is_short = len(free) < LANE_JOBS
+        self._is_short = len(free) < SCAN_RANGE_JOBS
         if skipped >= len(free):
             skipped = int(kv.random() * len(free))
         first = free[0].place
-        if from_head and free[0].attempts:  # it has come back, and would wait for a low lane
+        if from_head and free[0].attempts:  # it has come back, and would wait for a low scan range
             free, skipped = [free[0], *free[max(1, skipped) :]], 0
         return self._begin_run(kv, free[skipped:], first)
 
@@ -271,7 +273,7 @@ class Finder:
     def _begin_run(self, kv: KV, run: list[Entry], first: bytes) -> Entry:
         """:param first: the place at which the next scan goes on."""
         self._run, self._has_lost = deque(run), False
-        self._lanes = max(1.0, 0.75 * self._lanes)
+        self._scan_ranges = max(1.0, 0.75 * self._scan_ranges)
         self._run_seconds = kv.seconds() + FRESH_SECONDS
         self._claiming[self._run[0].place] = None
         entry = self._run.popleft()

@@ -23,7 +23,7 @@ from kvtwist.core.state.commands import Logged, stored_bytes, uses_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.node.partitions.callbacks import notify
 from kvtwist.node.replication.log.proposals import dropped_error
-from kvtwist.node.replication.messaging.bulk_lane import HUGE_BYTES, LARGE_BYTES
+from kvtwist.node.replication.messaging.bulk_link import HUGE_BYTES, LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
 """Large writes wait while the log has more uncommitted bytes. With a higher limit, a lock's renewal

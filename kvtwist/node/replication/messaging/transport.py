@@ -12,7 +12,7 @@ members soon send at the same moment, and an idle node wakes up once for all of 
 
 A message is accepted only from the member that has the sending replica (R11). All others are
 dropped. Messages may get lost: a message that cannot be sent now is not kept. Only large appends
-wait for room on a connection (`kvtwist.node.replication.messaging.bulk_lane`).
+wait for room on a connection (`kvtwist.node.replication.messaging.bulk_link`).
 
 After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
 them may know that its directory is an old copy (`kvtwist.node.membership.rollback_detector`).
@@ -41,7 +41,7 @@ from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.rollback_detector import RollbackDetector
-from kvtwist.node.replication.messaging.bulk_lane import HUGE_BYTES, BulkLane, is_large
+from kvtwist.node.replication.messaging.bulk_link import HUGE_BYTES, BulkLinkQueue, is_large
 from kvtwist.node.replication.messaging.grace import Grace
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
@@ -81,7 +81,7 @@ class _Peer:
     control: Link
     bulk: Link
     small: list[tuple[int, Message]] = field(default_factory=list)
-    lane: BulkLane = field(default_factory=BulkLane)
+    bulk_queue: BulkLinkQueue = field(default_factory=BulkLinkQueue)
     failed_dials: int = 0
     node_heartbeat_tick: int = 0
     connections: list[Connection] = field(default_factory=list)
@@ -239,7 +239,7 @@ class RaftTransport:
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
         del self._peers[peer.member.name]
-        peer.lane.clear()
+        peer.bulk_queue.clear()
         for connection in peer.connections:
             del self.connections.names[connection]
             self.connections.with_raft.discard(connection)
@@ -254,11 +254,11 @@ class RaftTransport:
         if peer is None:
             return
         self.has_unsent = True
-        streams = peer.lane.streams
+        streams = peer.bulk_queue.streams
         if isinstance(message, AppendRequest) and (
             is_large(message) or (streams and (group, message.to) in streams)
         ):
-            peer.lane.add(group, message)
+            peer.bulk_queue.add(group, message)
             if total_bytes(message.entries) > HUGE_BYTES:
                 self._note_busy()
         else:
@@ -271,17 +271,19 @@ class RaftTransport:
             if peer.small:
                 small, peer.small = peer.small, []
                 self._send(peer, peer.control, small)
-            if peer.lane.streams:
+            if peer.bulk_queue.streams:
                 self._send_bulk(peer)
 
     def _send_bulk(self, peer: _Peer) -> None:
         """Send what the bulk link has room for, and go on when that has left."""
         connection = peer.bulk.connection
         if connection is None or not leads_to(peer.bulk, peer.member.name):
-            peer.lane.clear()
+            peer.bulk_queue.clear()
             return
         connection.on_drained = partial(self._send_bulk, peer)
-        while items := peer.lane.take(connection.has_one_way_room, connection.sends_large_one_way):
+        while items := peer.bulk_queue.take(
+            connection.has_one_way_room, connection.sends_large_one_way
+        ):
             self._send(peer, peer.bulk, items)
 
     def _send(
@@ -359,7 +361,7 @@ class RaftTransport:
     def _deliver(self, peer: _Peer, name: str, payload: bytes) -> None:
         if len(payload) > HUGE_BYTES:
             self._note_busy()
-        groups, me, streams = self._groups, self._name, peer.lane.streams
+        groups, me, streams = self._groups, self._name, peer.bulk_queue.streams
         for id, message in read_messages(payload):
             group = groups.get(id)
             if (
@@ -368,7 +370,7 @@ class RaftTransport:
                 and group.member_of(message.to) == me
             ):
                 if streams and isinstance(message, AppendResponse):
-                    peer.lane.answered(id, message)
+                    peer.bulk_queue.answered(id, message)
                 self._on_message(id, message)
             else:
                 self.dropped_message_count += 1  # as a replica moves, this is normal
@@ -495,8 +497,8 @@ class RaftTransport:
         self._send_due_node_heartbeats(NODE_HEARTBEAT_SECONDS)
         if self._tick % NEWS_TICKS == 0:
             self._send_news()
-        if busy := [peer for peer in self._peers.values() if peer.lane.streams]:
-            self._tick_lanes(busy)
+        if busy := [peer for peer in self._peers.values() if peer.bulk_queue.streams]:
+            self._tick_bulk_queues(busy)
         for name, peer in self._peers.items():
             is_excused = self._grace.excuses(peer.node_heartbeat_tick)
             if is_excused and self._liveness.is_alive(name) and self.has_link_to(name):
@@ -510,14 +512,14 @@ class RaftTransport:
         if not was_busy:
             self.send_node_heartbeats()
 
-    def _tick_lanes(self, peers: list[_Peer]) -> None:
+    def _tick_bulk_queues(self, peers: list[_Peer]) -> None:
         """One of them may send a huge append. They take turns."""
         first, may_send_huge = self._tick % len(peers), True
         for peer in peers[first:] + peers[:first]:
-            peer.lane.tick()
-            peer.lane.may_send_huge = may_send_huge
+            peer.bulk_queue.tick()
+            peer.bulk_queue.may_send_huge = may_send_huge
             self._send_bulk(peer)
-            may_send_huge, peer.lane.may_send_huge = peer.lane.may_send_huge, False
+            may_send_huge, peer.bulk_queue.may_send_huge = peer.bulk_queue.may_send_huge, False
 
     def _send_due_node_heartbeats(self, after_seconds: float) -> None:
         """Send a node heartbeat to each member, if *after_seconds* have passed since the last ones.

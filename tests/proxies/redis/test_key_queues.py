@@ -168,7 +168,7 @@ class LostPartitionTests(JobsTestCase):
         order = sorted(is_lost, key=is_lost.get, reverse=True)
         jobs = [self.job(self.connect(), name) for name in order]
         with capturedLogs():
-            first = Deferred.fromCoroutine(jobs[0])  # finds the lane empty
+            first = Deferred.fromCoroutine(jobs[0])  # finds the key queue empty
             self.cluster.advance(0.1)
             replies = self.wait_for_all(jobs[1:])
             replies.insert(0, self.wait(first))

@@ -4,8 +4,8 @@ Raft expects that appends arrive in order and within a heartbeat. It takes a gap
 repeats a probe at each heartbeat. But small boxes overtake a large one, which can take seconds.
 Without these rules, one value would be sent many times, and crowd out all other groups.
 
-Rule 1. The appends for one replica leave in order. Those after a large one use this lane too, until
-that has been answered for `BULK_TICKS`.
+Rule 1. The appends for one replica leave in order. Those after a large one use this queue too,
+until that has been answered for `BULK_TICKS`.
 
 Rule 2. An append waits here until the connection has room, and the replicas take turns. It refers
 to entries of the log, so it costs no copy. Raft's limit of entries in flight bounds each queue.
@@ -37,7 +37,7 @@ HUGE_BYTES: Final = 6 << 20
 encoding delays heartbeats without that grace. With a lower threshold, more appends are limited to
 one in a tick, and failures are noticed late more often."""
 BULK_TICKS: Final = 20
-"""A replica's appends stay on this lane for so long after a large one (rule 1). With less, an
+"""A replica's appends stay on this queue for so long after a large one (rule 1). With less, an
 append on the control link may overtake earlier ones. With more, small appends share the bulk link
 for longer."""
 _HEADER_BYTES_MAX: Final = 128
@@ -91,7 +91,7 @@ class _Stream:
             self.idle_ticks = 0
 
 
-class BulkLane:
+class BulkLinkQueue:
     """:ivar streams: by group and replica, the next in turn first. Their appends belong here.
     :ivar may_send_huge: allows one append of over `HUGE_BYTES`, which resets it.
     """
