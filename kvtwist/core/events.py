@@ -43,8 +43,8 @@ has no events.
     A switch of the Raft groups has ended on the node, ``seconds`` after writes began to pause.
     Unless it ``has_switched``, it was cancelled. ``groups`` is the layout now: "each" or "one".
 ``disk``
-    The ``condition`` is "full" or "failed", with a ``reason``. "open" means that there is room
-    again.
+    The ``condition`` is "full" or "failed", with a ``reason``. "open" means that there is free
+    space again.
 ``disk_space``
     Whether the free space ``is_low``: under the node's reserve.
 ``disk_speed``

@@ -39,7 +39,7 @@ SLACK_BYTES: Final = 4 << 20
 """So much garbage is not worth a compaction of everything."""
 BUSY_FACTOR: Final = 4
 """Nor is the garbage that the present writes would make again within so many measurements."""
-ROOM_BYTES: Final = 16 << 20
+SPARE_BYTES: Final = 16 << 20
 """A compaction needs this much free space, besides that for the output of one step."""
 EVERYTHING: Final = b"", b"\xff"
 
@@ -107,11 +107,11 @@ class Reclaimer:
             self._survived_bytes = 0
         needed_bytes = max(sum(found.live.values()), self._survived_bytes)
         allowed_bytes = 2 * needed_bytes + SLACK_BYTES + BUSY_FACTOR * written_bytes
-        if found.size_bytes > allowed_bytes and _has_room(found, needed_bytes):
+        if found.size_bytes > allowed_bytes and _has_free_space(found, needed_bytes):
             return self._plan_everything(found)
         ranges = self._plan_partitions(found, is_low)
         is_due = self._garbage_bytes >= _LOW_BYTES_MIN and now >= self._low_rest_until
-        if is_low and is_due and not ranges and _has_room(found, sum(found.live.values())):
+        if is_low and is_due and not ranges and _has_free_space(found, sum(found.live.values())):
             return self._plan_everything(found)
         return ranges
 
@@ -136,7 +136,7 @@ class Reclaimer:
             return []
         runs: list[tuple[Data, Data]] = []
         between_bytes = _FILE_BYTES
-        gap_bytes = 1 if is_low else _FILE_BYTES  # what lies between would need room, too
+        gap_bytes = 1 if is_low else _FILE_BYTES  # what lies between would need free space, too
         for data in sorted(self._peaks):
             if shrunk.get(data):
                 first = runs.pop()[0] if between_bytes < gap_bytes else data
@@ -147,7 +147,7 @@ class Reclaimer:
         ranges: list[Range] = []
         for first, last in runs:
             inside = [data for data in self._peaks if first <= data <= last]
-            if _has_room(found, sum(live.get(data, 0) for data in inside)):
+            if _has_free_space(found, sum(live.get(data, 0) for data in inside)):
                 for data in inside:
                     del self._peaks[data]
                 self._peaks.update({data: live[data] for data in inside if data in live})
@@ -156,8 +156,8 @@ class Reclaimer:
         return [*ranges, groups_range(ENTRY)] if ranges else []
 
 
-def _has_room(found: Measurement, kept_bytes: int) -> bool:
+def _has_free_space(found: Measurement, kept_bytes: int) -> bool:
     """A compaction that fills the disk would stop all writes."""
     step_bytes = compaction_bytes_max(found.capacity_bytes or sys.maxsize)
-    needed_bytes = min(kept_bytes, found.size_bytes, step_bytes) + min(ROOM_BYTES, step_bytes // 4)
+    needed_bytes = min(kept_bytes, found.size_bytes, step_bytes) + min(SPARE_BYTES, step_bytes // 4)
     return found.free_bytes >= needed_bytes

@@ -305,8 +305,8 @@ class RocksEngine:
         return True
 
     def _check_stall(self) -> None:
-        """Background work that lacks room need not fail a write. Writes would then stall for ever,
-        and so would the node's stop, which waits for them."""
+        """Background work that lacks free space need not fail a write. Writes would then stall for
+        ever, and so would the node's stop, which waits for them."""
         with _translated(self._directory):
             has_failed = self._database.property_int_value(_BACKGROUND_ERRORS)
             if has_failed and not self._database.property_int_value(_RUNNING_COMPACTIONS):
@@ -361,7 +361,7 @@ class RocksEngine:
             raise DiskFull(f"the disk was full, and its state is unknown: {error}") from error
         if loss:  # RocksDB would create an empty database
             raise StoreFailed(loss)
-        self._check_room()
+        self._check_free_space()
         with self._without_compaction():
             self._reopen()
 
@@ -382,7 +382,7 @@ class RocksEngine:
         for view in list(self._views):
             view.end()
 
-    def _check_room(self) -> None:
+    def _check_free_space(self) -> None:
         """When RocksDB opens, it writes the content of its log to new files. Check that they
         fit."""
         logs_bytes = sum(path.stat().st_size for path in self._directory.glob("*.log"))

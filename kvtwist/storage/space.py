@@ -1,6 +1,6 @@
 """The reserve of a disk: free space that only deletes, cleanups, compaction and restarts may use.
 
-| free space | the disk is | what follows (`kvtwist.node.replication.room`) |
+| free space | the disk is | what follows (`kvtwist.node.replication.free_space`) |
 | --- | --- | --- |
 | under the reserve | *low* | no growth, if a quorum needs this disk; compaction at once |
 | under half | *low* | no new locks and no steps of jobs either |
@@ -59,7 +59,7 @@ class DiskSpace:
         return before != (self.is_low, self.is_exhausted)
 
     @property
-    def room_bytes(self) -> int | None:
+    def usable_bytes(self) -> int | None:
         """What writes in flight may take; ``None`` if it is unknown. It includes half of the
         reserve, so that writes keep their pace until the disk is low."""
         if not self.capacity_bytes:

@@ -10,7 +10,7 @@ from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.store import Store
 from kvtwist.testing.disk import SimulatedWorker
 from tests.durable import DurableCase, DurableCluster, forget, replicas_of
-from tests.storage.test_rocks import without_room
+from tests.storage.test_rocks import without_free_space
 
 VALUES = {f"key-{number}": b"value-%d" % number for number in range(20)}
 
@@ -43,7 +43,7 @@ class ReadOnlyStoreTests(DurableCase):
     def test_cold_keys_are_read(self):
         self.result(self.client.put_many(VALUES))
         self.cluster.run(5)
-        with without_room(self.disk.engine):
+        with without_free_space(self.disk.engine):
             self.assertRaises((OutcomeUnknown, Unavailable), self.result, self.client.put("k", ""))
             for replica in replicas_of(self.cluster.nodes[1]).all().values():
                 for partition in replica.partitions:

@@ -33,7 +33,8 @@ SMALL_FACTORS = {
         records:count_page regrouping:add""",
     "ticks": "raft:excuse raft:expect_syncs_of raft:suspect",
     "a client's limits are at most 256 MiB, and so are a node's unless its options raise them": """
-        boxes:for_values_of calls:__init__ calls:_waits_as_large record_cache:put room:admits""",
+        boxes:for_values_of calls:__init__ calls:_waits_as_large record_cache:put
+        free_space:admits""",
 }
 SMALL_NUMBERS = {
     "constants, and the size of a value": "fast_codec:__top_level__ page_answers:_without_values",

@@ -48,8 +48,9 @@ def allocated_bytes():
 
 
 @contextmanager
-def without_room(engine):
-    """Writes find the disk full, and so does an opening for writes after its check for room."""
+def without_free_space(engine):
+    """Writes find the disk full, and so does an opening for writes after its check for free
+    space."""
     opened = engine._open
 
     def open_if_read_only(read_only=False):
@@ -100,7 +101,7 @@ class ReadOnlyTests(ReadContract, Directories):
 
 class ReopenedOnAFullDiskTests(ReadOnlyTests):
     def for_reads(self, engine):
-        with without_room(engine):
+        with without_free_space(engine):
             self.assertRaises(DiskFull, engine.reopen)
         return engine
 
@@ -265,7 +266,7 @@ class ReopeningTests(Directories):
 
     def test_reads_work_if_the_space_is_gone_again(self) -> None:
         """S2: reads also work if the space is gone again when the database opens."""
-        with without_room(self.engine):
+        with without_free_space(self.engine):
             self.assertRaises(DiskFull, self.engine.reopen)
         self.assertEqual(self.engine.get(b"a"), b"1")
         self.engine.reopen()

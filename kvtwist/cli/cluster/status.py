@@ -69,7 +69,7 @@ async def status(
         columns_max = printer.columns_max
         for line in _lines(survey, partition_map, verdicts, notes, with_partitions, columns_max):
             printer.line(line)
-    return EXIT_OK if is_usable and not survey.lacks_room(verdicts) else EXIT_UNAVAILABLE
+    return EXIT_OK if is_usable and not survey.lacks_free_space(verdicts) else EXIT_UNAVAILABLE
 
 
 async def _finds_evictable_key(client: Client) -> bool:

@@ -16,7 +16,7 @@ _CHUNK_BYTES: Final = 64 << 10
 
 class HeldOutput:
     """Holds what is written until `release`: in memory, and beyond `MEMORY_BYTES_MAX` in a
-    temporary file without a name. If that has no room, the rest of the part is not held."""
+    temporary file without a name. If that has no free space, the rest of the part is not held."""
 
     def __init__(self, output: BinaryIO) -> None:
         self._output = output
@@ -29,7 +29,7 @@ class HeldOutput:
     def expect(self, size_bytes: int) -> None:
         """A part of about this size begins. To give up holding it later would write out much at
         once, while the node that is being read waits."""
-        if size_bytes > MEMORY_BYTES_MAX and not _has_room(size_bytes - MEMORY_BYTES_MAX):
+        if size_bytes > MEMORY_BYTES_MAX and not _has_free_space(size_bytes - MEMORY_BYTES_MAX):
             self._stop_holding()
 
     def write(self, data: bytes) -> None:
@@ -47,7 +47,7 @@ class HeldOutput:
         if self._file is None and len(self._memory) + len(data) <= MEMORY_BYTES_MAX:
             self._memory += data
             return True
-        if not _has_room(len(data)):
+        if not _has_free_space(len(data)):
             return False
         try:
             self._file = self._file or tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
@@ -98,7 +98,7 @@ class HeldOutput:
             file.close()
 
 
-def _has_room(size_bytes: int) -> bool:
+def _has_free_space(size_bytes: int) -> bool:
     """The temporary directory may be on the disk of a node, so leave the reserve free."""
     try:
         disk = shutil.disk_usage(tempfile.gettempdir())

@@ -31,7 +31,7 @@ class Seen:
     :ivar reached: pairs of a group and a generation. The group has committed a configuration that
         equals its row of this generation. Only rows that are under way matter.
     :ivar stopped: pairs of a group and the id of a replica that has stopped because of an error,
-        or that needs the room of its own data for a snapshot.
+        or that needs the space of its own data for a snapshot.
     :ivar alive_seconds: for how long each alive member has been alive, with the controller itself.
     :ivar silent_seconds: for how long each silent member has been silent.
     :ivar dead: the members that are dead, as all members say together (`kvtwist.core.swim`).

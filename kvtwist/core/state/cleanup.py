@@ -1,7 +1,7 @@
 """Recognizes the small writes that a program needs before it can delete data.
 
-They may use part of a low disk's reserve (`kvtwist.node.replication.room`). Nodes tell them by
-shape. A client that imitates one gets no more than that part.
+They may use part of a low disk's reserve (`kvtwist.node.replication.free_space`). Nodes tell them
+by shape. A client that imitates one gets no more than that part.
 """
 
 from __future__ import annotations

@@ -235,7 +235,7 @@ def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
 def stored_bytes(command: Logged) -> int:
     """About how many bytes *command* may add to the data. 0 only if it stores no value.
 
-    Nodes that lack room use this before they propose. A `Resolve` counts as 0: its
+    Nodes that lack free space use this before they propose. A `Resolve` counts as 0: its
     values were counted when they were prepared.
     """
     if isinstance(command, SinglePut):

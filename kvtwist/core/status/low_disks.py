@@ -75,5 +75,5 @@ def with_low_disks(
 
 def refuses_growth(verdict: Verdict, low: Mapping[str, tuple[int, int]]) -> bool:
     voters = [each.member for each in verdict.replicas if each.is_voter and not each.absent]
-    with_room = sum(name not in low for name in voters)
-    return with_room < min(verdict.needed, len(voters))
+    with_free_space = sum(name not in low for name in voters)
+    return with_free_space < min(verdict.needed, len(voters))

@@ -207,7 +207,7 @@ class ClusterStatus:
             if each.get("is_overloaded")
         }
 
-    def lacks_room(self, verdicts: Sequence[Verdict]) -> bool:
+    def lacks_free_space(self, verdicts: Sequence[Verdict]) -> bool:
         """Whether any of these partitions refuses new values, to keep the reserves of disks."""
         low = low_disks(self.by_name())
         return any(refuses_growth(each, low) for each in verdicts)

@@ -90,8 +90,8 @@ class MapFollower:
         self._is_saving = False
 
     def _store_reopened(self) -> None:
-        """The disk has room again. It may have a later map than this node, because the outcome of
-        the last writes was unknown."""
+        """The disk has free space again. It may have a later map than this node, because the
+        outcome of the last writes was unknown."""
         saved = read_map(self._directory.engine)
         if saved is not None and self._is_later(saved):
             self._host.work_with(saved)

@@ -122,8 +122,8 @@ class SnapshotReceiver:
     :param find_target: finds the replica for a message, and checks the sender.
     :param seconds: a monotonic clock.
 
-    :ivar check_size: raises `DiskFull` if there is no room for a group's snapshot. It gets the
-        `_Transfer.data_bytes` and the `_Transfer.size_bytes`.
+    :ivar check_size: raises `DiskFull` if there is no free space for a group's snapshot. It gets
+        the `_Transfer.data_bytes` and the `_Transfer.size_bytes`.
     """
 
     def __init__(
@@ -172,7 +172,7 @@ class SnapshotReceiver:
             return {"transfer": 0}
         data_bytes = arguments.get("data_bytes") or 0
         self.check_size(target.group, data_bytes, 0)
-        self._check_room(target, message)
+        self._check_free_space(target, message)
         index = message.snapshot.index
         incoming = GroupWriter(target.group, target.data_versions, index, BATCH_BYTES)
         transfer = _Transfer(
@@ -185,7 +185,7 @@ class SnapshotReceiver:
             connection.when_lost(lambda _: self._connection_lost(connection))
         return {"transfer": transfer.id, "pieces_max": PIECES_MAX}
 
-    def _check_room(self, target: SnapshotTarget, message: InstallSnapshot) -> None:
+    def _check_free_space(self, target: SnapshotTarget, message: InstallSnapshot) -> None:
         """End an earlier transfer for the same group. Refuse the new one if there are too many."""
         if self._store.condition is not StoreCondition.OPEN:
             raise DiskFull(f"no snapshot can be taken: {self._store.problem}")
@@ -320,7 +320,7 @@ class SnapshotReceiver:
                 self._end(transfer)
 
     def _remove_orphans(self) -> None:
-        """The disk has room again: remove the data of transfers that ended when it was full.
+        """The disk has free space again: remove the data of transfers that ended when it was full.
 
         Only now is it known which of them became the state of a group. New transfers are refused
         until this is done, because their data would be removed too.

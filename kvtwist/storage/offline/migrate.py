@@ -117,7 +117,9 @@ def migrate(
             digest, keys = write_backup(
                 stream, cluster, old, lambda number: watch(f"reading partition {number}")
             )
-            _check_room([each for each in directories if each.digest != digest], stream.tell())
+            _check_free_space(
+                [each for each in directories if each.digest != digest], stream.tell()
+            )
         for each, source in zip(directories, old, strict=True):
             if each.digest != digest:
                 watch(f"converting {each.path}")
@@ -194,7 +196,7 @@ def _files(path: Path) -> list[Path]:
     return [each for each in path.iterdir() if each.is_file() and each.name != BACKUP]
 
 
-def _check_room(directories: Sequence[_Directory], backup_bytes: int) -> None:
+def _check_free_space(directories: Sequence[_Directory], backup_bytes: int) -> None:
     """Each directory gets all data, twice while RocksDB compacts it. Its write-ahead log is copied,
     and flushed."""
     needed: Counter[int] = Counter()

@@ -5,10 +5,10 @@ import contextlib
 from kvtwist.client import Delete, Increment, Put
 from kvtwist.errors import DiskFull
 from tests.client.recipes.case import start
-from tests.node.replication.test_room import MIB, RESERVE, VALUE, RoomCase
+from tests.node.replication.test_free_space import MIB, RESERVE, VALUE, FreeSpaceCase
 
 
-class CleanupTests(RoomCase):
+class CleanupTests(FreeSpaceCase):
     def setUp(self):
         super().setUp()
         self.jobs = self.client.queue("q", attempts_max=2, backoff=0.1)
@@ -73,7 +73,7 @@ class CleanupTests(RoomCase):
         self.assert_refused(self.client.lock("l").take())
 
 
-class SharedLogTests(RoomCase):
+class SharedLogTests(FreeSpaceCase):
     def setUp(self):
         super().setUp()
         self.jobs = self.client.queue("q")

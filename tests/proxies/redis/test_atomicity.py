@@ -212,7 +212,7 @@ class LowDiskTests(ProxyTestCase):
     def setUp(self):
         super().setUp()
         self.ask("MSET k 1 j 1")
-        partitions_of(self.cluster.nodes[0]._machine.node)._host._room.note("node-1", 0, 0)
+        partitions_of(self.cluster.nodes[0]._machine.node)._host._free_space.note("node-1", 0, 0)
 
     def test_a_pipeline(self):
         refused, *rest = self.wait(self.caller.pipeline("SET k 2", "DEL j", *["GET k"] * 8))

@@ -96,10 +96,11 @@ class RaftTransport:
 
     :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
         it is stopping.
-    :ivar room_bytes: of this node's disk, for its node heartbeats
-        (`kvtwist.node.replication.room`).
+    :ivar usable_bytes: of this node's disk, for its node heartbeats
+        (`kvtwist.node.replication.free_space`).
     :ivar cleanup_bytes: the same for cleanups.
-    :ivar on_room: called with the name and both rooms of a member, at each of its node heartbeats.
+    :ivar on_free_space: called with the name and both amounts of free space of a member, at each of
+        its node heartbeats.
     :ivar on_excused: called at each tick with the name of a member that counts as heard
         (`kvtwist.node.replication.messaging.grace`).
     :ivar has_unsent: whether messages wait for `flush`.
@@ -135,9 +136,9 @@ class RaftTransport:
         self._on_return: Callable[[str], None] = lambda name: None
         self._on_unwilling: Callable[[str], None] = lambda name: None
         self.is_willing = True
-        self.room_bytes: int | None = None
+        self.usable_bytes: int | None = None
         self.cleanup_bytes = 0
-        self.on_room: Callable[[str, int | None, int | None], None] = lambda *_: None
+        self.on_free_space: Callable[[str, int | None, int | None], None] = lambda *_: None
         self.on_excused: Callable[[str], None] = lambda name: None
         self._grace = Grace()
         self.has_unsent = False
@@ -154,7 +155,7 @@ class RaftTransport:
 
         :param on_message: called with group and message.
         :param on_return: called with the name of a node that may have missed messages. It has a new
-            connection, or its disk has room again and it has loaded its replicas again.
+            connection, or its disk has free space again and it has loaded its replicas again.
         :param on_unwilling: called with the name of a node that is no longer willing to lead.
         """
         self._cluster_id = bytes.fromhex(topology.cluster_id)
@@ -293,8 +294,8 @@ class RaftTransport:
 
         Nothing is sent unless the link leads to that member. Each box says whether this node is
         willing to lead, and has its sync history, or *news* of sync histories. Only a heartbeat
-        also reports the room on the disk, and whether the node is busy. A box that finds no room is
-        dropped, because Raft repeats what is lost.
+        also reports the free space on the disk, and whether the node is busy. A box that finds no
+        room is dropped, because Raft repeats what is lost.
         """
         # The link is down, or another member answers at that address.
         if not leads_to(link, peer.member.name):
@@ -307,10 +308,10 @@ class RaftTransport:
                 # lead.
                 "willing": self.is_willing and self.has_tried_all,
                 "lineages": news or self._rollback_detector.own or None,
-                "room": None if items else self.room_bytes,
+                "room": None if items else self.usable_bytes,
             }
-            # The room for cleanups matters only once ordinary writes have none.
-            if not items and self.room_bytes == 0:
+            # The free space for cleanups matters only once ordinary writes have none.
+            if not items and self.usable_bytes == 0:
                 arguments["cleanup_room"] = self.cleanup_bytes
             # The members then excuse late heartbeats, instead of starting elections (`Grace`).
             if not items and self._grace.is_busy:
@@ -353,7 +354,7 @@ class RaftTransport:
         peer.node_heartbeat_tick = self._grace.now
         if arguments.get("busy"):
             self._grace.note_busy_member()
-        self.on_room(peer.member.name, arguments.get("room"), arguments.get("cleanup_room"))
+        self.on_free_space(peer.member.name, arguments.get("room"), arguments.get("cleanup_room"))
         # Send ours at the same moment, so that idle nodes wake up once. A smaller part of the
         # interval would cause extra heartbeats; with a larger part, fewer would coincide.
         self._send_due_node_heartbeats(NODE_HEARTBEAT_SECONDS / 2)

@@ -40,7 +40,7 @@ SWITCHING: Final = "writes pause, because the partitions change their Raft group
 _DATA: Final = EntryKind.DATA  # faster than a look-up in the enum
 
 Refusal: TypeAlias = Callable[[Logged], "KvtwistError | None"]
-"""Why the cluster version, or the room on the disks, does not allow a command."""
+"""Why the cluster version, or the free space on the disks, does not allow a command."""
 
 
 class GroupLog:

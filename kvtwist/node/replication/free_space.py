@@ -1,17 +1,17 @@
 """Keeps disks from filling up, so that deletes can always be written (`kvtwist.storage.space`).
 
-* A leader refuses a write that stores a value, unless a quorum has room for it. It decides before
-  it proposes. Members tell their room in their node heartbeats; one that tells none counts as
-  having room.
-* A minority can get more data than it has room for. Leaders therefore send no values to an
+* A leader refuses a write that stores a value, unless a quorum has free space for it. It decides
+  before it proposes. Members tell their free space in their node heartbeats; one that tells none
+  counts as having free space.
+* A minority can get more data than it has free space for. Leaders therefore send no values to an
   exhausted disk while the group has a quorum without it: its node *stands back*. It stays current
   until the first entry with a value. After that, it takes only snapshots that shrink its data.
 * A cleanup must write a little before it can delete (`kvtwist.core.state.cleanup`). It may use half
   of the reserve.
-* A snapshot needs room beside the data that it replaces. If there is room for only one of the two,
-  the node asks for a new replica, as for one that has stopped. The old one keeps its vote and its
-  data until the group has committed a configuration without it (M5).
-* The meta group is exempt: its data is small, and a change of the map can make room.
+* A snapshot needs free space beside the data that it replaces. If there is free space for only one
+  of the two, the node asks for a new replica, as for one that has stopped. The old one keeps its
+  vote and its data until the group has committed a configuration without it (M5).
+* The meta group is exempt: its data is small, and a change of the map can free space.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from kvtwist.storage.space import DiskSpace
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 AMPLIFICATION: Final = 8
-"""The room that a byte in flight needs: it is in a log entry and in a record, each of them in the
+"""The space that a byte in flight needs: it is in a log entry and in a record, each of them in the
 write-ahead log and in a table, and other leaders write to the same disks. With a smaller factor,
 accepted writes can eat into the reserve. With a larger factor, writes are refused while there is
-room."""
+free space."""
 RECOUNT_SECONDS: Final = 0.005
 """The bytes in flight are counted again at most so often. Counting reads the unapplied entries of
 all led groups, so a shorter interval costs CPU time. With a longer interval, an outdated count
@@ -54,7 +54,7 @@ SPARE_BYTES: Final = 2 << 20
 """A larger snapshot must leave so much of an exhausted disk free. With less, the snapshot may fill
 the disk completely. With more, snapshots that would free space are refused."""
 REPLACE_AFTER_SECONDS = 10.0
-"""A replica is replaced after it has lacked room for so long. A shorter lack may end by a
+"""A replica is replaced after it has lacked free space for so long. A shorter lack may end by a
 compaction, or with the copy of another partition, so less would delete data needlessly. With more,
 the group lacks a current replica for longer."""
 _ASK_SECONDS: Final = 2.0
@@ -65,7 +65,8 @@ _UNLIMITED: Final = 1 << 60
 
 @dataclass(slots=True)
 class _Shortage:
-    """A replica has refused a snapshot for lack of room, and has stayed at *applied_index* since.
+    """A replica has refused a snapshot for lack of free space, and has stayed at *applied_index*
+    since.
 
     :ivar helps_since: since when each offered snapshot would have fitted without the old data.
     """
@@ -75,8 +76,8 @@ class _Shortage:
     helps_since: float = inf
 
 
-class Room:
-    """The room on the disks of all members, as one node knows it.
+class FreeSpace:
+    """The free space on the disks of all members, as one node knows it.
 
     :param name: of this node.
     :param led: returns the replicas that this node leads.
@@ -96,27 +97,29 @@ class Room:
         self._led = led
         self._seconds = seconds
         self._log = RateLimitedLog(Logger(namespace="kvtwist.node"), seconds)
-        self._rooms: dict[str, int] = {}
-        self._cleanup_rooms: dict[str, int] = {}
+        self._usable_bytes: dict[str, int] = {}
+        self._cleanup_bytes: dict[str, int] = {}
         self._least_bytes = _UNLIMITED
         self.is_any_low = False
         self._in_flight_bytes = 0  # an upper bound: only `_recount` lowers it
         self._counted_at = -inf
         self._shortages: dict[Replica, _Shortage] = {}
 
-    def note(self, name: str, room_bytes: int | None, cleanup_bytes: int | None = None) -> None:
-        """A member, or this node, has so much `DiskSpace.room_bytes` and `cleanup_bytes`."""
-        self._rooms[name] = _UNLIMITED if room_bytes is None else room_bytes
-        self._cleanup_rooms[name] = self._rooms[name] or cleanup_bytes or 0
+    def note(self, name: str, usable_bytes: int | None, cleanup_bytes: int | None = None) -> None:
+        """A member, or this node, has so much `DiskSpace.usable_bytes` and `cleanup_bytes`."""
+        self._usable_bytes[name] = _UNLIMITED if usable_bytes is None else usable_bytes
+        self._cleanup_bytes[name] = self._usable_bytes[name] or cleanup_bytes or 0
         self._compare()
 
     def keep_only(self, members: Iterable[str]) -> None:
-        self._rooms = {name: self._rooms[name] for name in members if name in self._rooms}
-        self._cleanup_rooms = {name: self._cleanup_rooms[name] for name in self._rooms}
+        self._usable_bytes = {
+            name: self._usable_bytes[name] for name in members if name in self._usable_bytes
+        }
+        self._cleanup_bytes = {name: self._cleanup_bytes[name] for name in self._usable_bytes}
         self._compare()
 
     def _compare(self) -> None:
-        self._least_bytes = min(self._rooms.values(), default=_UNLIMITED)
+        self._least_bytes = min(self._usable_bytes.values(), default=_UNLIMITED)
         self.is_any_low = not self._least_bytes
 
     def log_change(self) -> None:
@@ -130,7 +133,7 @@ class Room:
     # -- as a leader ----------------------------------------------------------------------------
 
     def admits(self, command: Logged) -> bool:
-        """Whether all disks have room for *command*. If not, ask `refusal`."""
+        """Whether all disks have free space for *command*. If not, ask `refusal`."""
         size_bytes = stored_bytes(command)
         if size_bytes and AMPLIFICATION * (self._in_flight_bytes + size_bytes) > self._least_bytes:
             return False
@@ -140,10 +143,10 @@ class Room:
     def refusal(self, group: Group, replica: Replica, command: Logged) -> KvtwistError | None:
         """Return why the disks do not allow *replica* to propose *command*; ``None`` if they do.
 
-        1. The meta group is exempt, because a change of the map can make room.
-        2. `DiskFull`: the command alone exceeds the room of a majority of the voters.
-        3. `Unavailable`: it exceeds that room together with the writes in flight, so a retry may
-           work.
+        1. The meta group is exempt, because a change of the map can free space.
+        2. `DiskFull`: the command alone exceeds the free space of a majority of the voters.
+        3. `Unavailable`: it exceeds that free space together with the writes in flight, so a retry
+           may work.
 
         A command that passes is counted as in flight.
         """
@@ -152,17 +155,21 @@ class Room:
         size_bytes = stored_bytes(command)
         voters = _voters(group, replica)
         # A cleanup must write a little before it can delete, so it may use part of the reserve.
-        known = self._cleanup_rooms if is_cleanup(command) else self._rooms
-        # A dead voter is in no quorum. One that has reported no room counts as unlimited.
-        rooms = {
+        known = self._cleanup_bytes if is_cleanup(command) else self._usable_bytes
+        # A dead voter is in no quorum. One that has reported no free space counts as unlimited.
+        allowances = {
             name: known.get(name, _UNLIMITED) // AMPLIFICATION
             for name in voters
             if self._is_alive(name)
         }
-        # The least room within the majority that has the most: a minority may run short.
-        allowed_bytes = min(sorted(rooms.values())[-majority(len(voters)) :], default=_UNLIMITED)
+        # The least free space within the majority that has the most: a minority may run short.
+        allowed_bytes = min(
+            sorted(allowances.values())[-majority(len(voters)) :], default=_UNLIMITED
+        )
         if size_bytes > allowed_bytes:
-            short = names([name for name, room in rooms.items() if room < size_bytes])
+            short = names(
+                [name for name, free_space in allowances.items() if free_space < size_bytes]
+            )
             what = f"a write of {size_bytes:,} bytes" if allowed_bytes else "more data"
             return DiskFull(
                 f"too little disk space on {short} for {what}: delete keys, let them expire, "
@@ -200,7 +207,7 @@ class Room:
     def _stands_back(self, group: Group, replica: Replica, id: int) -> bool:
         """Whether replica *id* is on an exhausted disk, and *group* has a quorum without it."""
         name = group.member_of(id) or ""
-        if group.id == META or self._rooms.get(name) != 0:
+        if group.id == META or self._usable_bytes.get(name) != 0:
             return False
         if self._is_able(name) or not self._is_alive(name):
             return False
@@ -221,7 +228,8 @@ class Room:
     def check_snapshot(
         self, group: Group, replica: Replica, data_bytes: int, received_bytes: int
     ) -> None:
-        """Decide whether this node's disk has room for a snapshot that is offered or arriving.
+        """Decide whether this node's disk has free space for a snapshot that is offered or
+        arriving.
 
         *received_bytes* is 0 for the offer, and counts the data so far for a later piece.
 
@@ -245,8 +253,8 @@ class Room:
             return
         # Without an announced size, the bytes so far are the best estimate.
         grows = (data_bytes or received_bytes) >= replica.data_bytes
-        # The last room may go to a snapshot that shrinks the data, that restores a quorum, or that
-        # belongs to the meta group.
+        # The last free space may go to a snapshot that shrinks the data, that restores a quorum, or
+        # that belongs to the meta group.
         can_wait = group.id != META and self._has_quorum_without(
             self._name, _voters(group, replica)
         )
@@ -271,7 +279,8 @@ class Room:
 
     @property
     def refused_groups(self) -> list[int]:
-        """The groups whose replicas here lack a snapshot, because there was no room for it."""
+        """The groups whose replicas here lack a snapshot, because there was no free space for
+        it."""
         return [each.group for each in self._shortages if self._shortage(each)]
 
     def to_replace(self, groups: Mapping[int, Group]) -> Iterator[Replica]:
@@ -279,7 +288,7 @@ class Room:
 
         Such a replica has refused snapshots for `REPLACE_AFTER_SECONDS` that would have fitted
         without its old data, and still refuses them. All other members of its group must be alive
-        and have room, and be a majority.
+        and have free space, and be a majority.
         """
         for replica in self._shortages:
             shortage, group = self._shortage(replica), groups.get(replica.group)

@@ -1,4 +1,4 @@
-"""Disks that run low: growth is refused, and all that makes room goes on."""
+"""Disks that run low: growth is refused, and all that frees space goes on."""
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
@@ -17,7 +17,7 @@ CAPACITY, RESERVE = 16 * MIB, 4 * MIB
 VALUE = "v" * 100_000
 
 
-class RoomCase(BackupCase):
+class FreeSpaceCase(BackupCase):
     size = 3
     partitions = 8
     limits = Limits()
@@ -58,7 +58,7 @@ class RoomCase(BackupCase):
     def status(self):
         survey = self.survey()
         verdicts = survey.verdicts(range(self.partitions))
-        return survey.summary(verdicts), survey.notes(verdicts), survey.lacks_room(verdicts)
+        return survey.summary(verdicts), survey.notes(verdicts), survey.lacks_free_space(verdicts)
 
     def fill(self):
         """Write until that is refused. Returns the keys."""
@@ -70,7 +70,7 @@ class RoomCase(BackupCase):
         raise AssertionError("no write was refused")
 
 
-class AllLowTests(RoomCase):
+class AllLowTests(FreeSpaceCase):
     def test_growth_is_refused(self):
         self.leave_free(RESERVE - MIB, 1, 2, 3)
         one, two, _ = self.keys
@@ -103,7 +103,7 @@ class AllLowTests(RoomCase):
         self.assertEqual([partitions_of(each)._host.key_count for each in self.nodes()], [0] * 3)
 
     def test_the_map_changes(self):
-        """New members are a way to make room."""
+        """New members are a way to free space."""
         self.leave_free(RESERVE - MIB, 1, 2, 3)
         epoch = self.result(self.client.topology()).epoch
         self.result(self.client.change_map("pause"))
@@ -165,13 +165,13 @@ class AllLowTests(RoomCase):
         self.put("k", VALUE)
 
 
-class SomeLowTests(RoomCase):
+class SomeLowTests(FreeSpaceCase):
     def test_a_minority(self):
         self.leave_free(RESERVE - MIB, 1)
         for key in self.keys:
             self.put(key, "2")
-        summary, notes, lacks_room = self.status()
-        self.assertEqual((summary.level, lacks_room), ("warn", False))
+        summary, notes, lacks_free_space = self.status()
+        self.assertEqual((summary.level, lacks_free_space), ("warn", False))
         self.assertIn("but node-1 is low on disk space", summary.text)
         self.assertRegex("\n".join(notes), r"node-1 has \d MiB .* reserve of 4 MiB")
 
@@ -188,8 +188,8 @@ class SomeLowTests(RoomCase):
         self.assertIn(
             "on node-2 and node-3 ", self.assert_refused(self.client.put(self.keys[0], ""))
         )
-        summary, _, lacks_room = self.status()
-        self.assertEqual((summary.level, lacks_room), ("bad", True))
+        summary, _, lacks_free_space = self.status()
+        self.assertEqual((summary.level, lacks_free_space), ("bad", True))
         self.assertIn("8 of 8 partitions cannot store new values", summary.text)
         self.leave_free(2 * RESERVE, 2, 3)
         self.put(self.keys[0], "2")
@@ -217,7 +217,7 @@ class SomeLowTests(RoomCase):
         self.assertEqual(self.status()[0].text, "Everything works.")
 
     def exhaust_node_3(self):
-        """It has no room for a snapshot of the partitions of `keys`."""
+        """It has no free space for a snapshot of the partitions of `keys`."""
         for key in self.keys:
             self.put(key, VALUE * 6)
         self.cluster.run(1.0)
@@ -282,7 +282,7 @@ class SharedSomeLowTests(SomeLowTests):
     groups = "one"
 
 
-class OptionTests(RoomCase):
+class OptionTests(FreeSpaceCase):
     size = 1
     limits = Limits(free_bytes_min=2 * RESERVE)
 
