@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | under the reserve | *low* | no growth, if a quorum needs this disk; compaction at once |
 | under half | *low* | no new locks and no steps of jobs either |
-| under a third, until three quarters | *exhausted* | the node stands back where others suffice |
+| under a third, until three quarters | *exhausted* | replication to it pauses if others suffice |
 """
 
 from __future__ import annotations

@@ -4,8 +4,9 @@
   before it proposes. Members tell their free space in their node heartbeats; one that tells none
   counts as having free space.
 * A minority can get more data than it has free space for. Leaders therefore send no values to an
-  exhausted disk while the group has a quorum without it: its node *stands back*. It stays current
-  until the first entry with a value. After that, it takes only snapshots that shrink its data.
+  exhausted disk while the group has a quorum without it: they *pause replication* to it. It stays
+  current until the first entry with a value. After that, it takes only snapshots that shrink its
+  data.
 * A cleanup must write a little before it can delete (`kvtwist.core.state.cleanup`). It may use half
   of the reserve.
 * A snapshot needs free space beside the data that it replaces. If there is free space for only one
@@ -194,7 +195,7 @@ class FreeSpace:
 
     def withholds(self, group: Group, replica: Replica, id: int, entries: Iterable[Entry]) -> bool:
         """Whether the leader *replica* must not send *entries* to its follower *id*."""
-        return self._stands_back(group, replica, id) and any(map(_stores_value, entries))
+        return self._is_replication_paused(group, replica, id) and any(map(_stores_value, entries))
 
     def held_back(self, group: Group, replica: Replica) -> list[int]:
         """The followers of *replica* that need entries which it `withholds`."""
@@ -204,7 +205,7 @@ class FreeSpace:
             if self.withholds(group, replica, id, _entries_after(replica.raft, progress.match))
         ]
 
-    def _stands_back(self, group: Group, replica: Replica, id: int) -> bool:
+    def _is_replication_paused(self, group: Group, replica: Replica, id: int) -> bool:
         """Whether replica *id* is on an exhausted disk, and *group* has a quorum without it."""
         name = group.member_of(id) or ""
         if group.id == META or self._usable_bytes.get(name) != 0:

@@ -203,7 +203,7 @@ class SomeLowTests(FreeSpaceCase):
             self.assert_refused(self.client.put(key, "2"))
             self.assertTrue(self.result(self.client.delete(key)))
 
-    def test_a_small_disk_stands_back_and_returns(self):
+    def test_replication_to_a_small_disk_pauses_and_resumes(self):
         self.cluster.disks[1].capacity_bytes = self.cluster.disks[2].capacity_bytes = 100 * CAPACITY
         self.leave_free(RESERVE + MIB, 3)
         keys = [f"k{number}" for number in range(100)]

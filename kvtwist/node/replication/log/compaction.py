@@ -103,7 +103,7 @@ class Compaction:
     :ivar catching_up: the followers that have not caught up since a snapshot for them began.
     :ivar is_long: whether the last cut has left more than the limit.
     :ivar is_disk_low: see `kvtwist.storage.space`.
-    :ivar standing_back: followers that answer, but must not get the entries that they lack.
+    :ivar paused_followers: followers that answer, but must not get the entries that they lack.
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class Compaction:
         self.catching_up: set[int] = set()
         self.is_long = False
         self.is_disk_low = False
-        self.standing_back: Collection[int] = ()
+        self.paused_followers: Collection[int] = ()
         self.measure()
 
     # -- the size of the log --------------------------------------------------------------------
@@ -248,8 +248,8 @@ class Compaction:
         if self._is_large() and not self.is_disk_low:
             matches = self.matches()
             for replica in configuration.voters:
-                # A voter that stands back must not get these entries anyway.
-                if replica != raft.replica and replica not in self.standing_back:
+                # A voter with paused replication must not get these entries anyway.
+                if replica != raft.replica and replica not in self.paused_followers:
                     # Without news, assume that the voter needs the whole log as it was loaded.
                     # Gossiped news is old, so `note_match` may have assumed a later index.
                     index = matches.get(replica, self._loaded_index)
@@ -258,7 +258,7 @@ class Compaction:
 
     def _is_active(self, replica: int) -> bool:
         is_heard = self._ticks - self._last_message_tick.get(replica, 0) <= INACTIVE_TICKS
-        return is_heard and replica not in self.standing_back
+        return is_heard and replica not in self.paused_followers
 
     # -- the cut --------------------------------------------------------------------------------
 
@@ -270,7 +270,7 @@ class Compaction:
         log = self._raft.log
         entries_max = self._partitions * LOG_ENTRIES_MAX
         bytes_max = LOW_LOG_BYTES_MAX if self.is_disk_low else self._partitions * LOG_BYTES_MAX
-        if self.standing_back:
+        if self.paused_followers:
             bytes_max = 0  # only a snapshot can shrink its data, and entries would preclude one
         if log.last_index - log.compacted_index <= entries_max and self._log_bytes <= bytes_max:
             self.is_long = False
