@@ -9,12 +9,12 @@ among equals::
     slow        has a slow disk          wanted, stable, fast and current    preference
     starved     lacks CPU time           wanted, stable, fast and current    preference
     replay      is replaying             wanted, stable, known to be current preference
-    link        has a slow link          willing, fast and current           the longest log
-    move        must leave the group     wanted and willing                  preference
-    stopping    is on a node that stops  willing                             the longest log
-    disk        cannot write             willing                             the longest log
-    unreadable  cannot read a snapshot   willing                             the longest log
-    failed      has stopped by an error  all; the unwilling after the rest   the longest log
+    link        has a slow link          can lead, fast and current          the longest log
+    move        must leave the group     wanted, can lead                    preference
+    stopping    is on a node that stops  can lead                            the longest log
+    disk        cannot write             can lead                            the longest log
+    unreadable  cannot read a snapshot   can lead                            the longest log
+    failed      has stopped by an error  all; those that can lead first      the longest log
 
 Without need, a leadership only moves up the order of preference, so never in a circle. Nor does it
 go to a *distant* member while the leader has a majority nearby. Each majority of that member would
@@ -33,7 +33,7 @@ from kvtwist.core.cluster.groups import Group
 from kvtwist.core.raft_terms import majority
 
 STABLE_TICKS: Final = 40
-"""A stable member has been alive and willing for so long."""
+"""A stable member has been alive and able to lead for so long."""
 DISTANT_SECONDS: Final = 0.05
 DISTANT_FACTOR: Final = 10
 """A distant member has a longer round trip than that, and so many times that of a majority."""
@@ -49,7 +49,7 @@ class Facts:
 
     :ivar candidates: who should lead by the map, the best first.
     :ivar followers: the ids of the other voters, the longest log first.
-    :ivar alive_ticks: for how long each has been alive; 0 if it is silent, or unwilling to lead.
+    :ivar alive_ticks: for how long each has been alive; 0 if it is silent, or cannot lead.
     :ivar round_trips: the seconds of the last pings to each, the oldest first.
     :ivar slow: those with slow disks or links, and those that are starved of CPU time.
     :ivar is_starved: whether the leader is.

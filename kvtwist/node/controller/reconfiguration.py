@@ -35,7 +35,7 @@ class Liveness(Protocol):
     """Which members are alive: `kvtwist.node.membership.liveness.NodeLiveness`."""
 
     def alive_ticks(self, name: str) -> int:
-        """For how long *name* has been alive without a pause; 0 if it is silent, or not willing to
+        """For how long *name* has been alive without a pause; 0 if it is silent, or cannot
         lead."""
 
     def is_alive(self, name: str) -> bool:

@@ -221,10 +221,10 @@ class FreeSpace:
         return name == self._name or self._liveness.is_alive(name)
 
     def _is_able(self, name: str) -> bool:
-        """A member with an exhausted disk says that it is not willing to lead."""
+        """A member with an exhausted disk says that it cannot lead."""
         if name == self._name:
             return not self._space.is_exhausted
-        return self._liveness.is_alive(name) and self._liveness.is_willing(name)
+        return self._liveness.is_alive(name) and self._liveness.can_lead(name)
 
     def check_snapshot(
         self, group: Group, replica: Replica, data_bytes: int, received_bytes: int

@@ -77,8 +77,8 @@ _CONSISTENCIES: Final = {pair: each for each, pair in _CONSISTENCY_AND_END.items
 _CONSISTENCY_BYTES: Final = len(_CONSISTENCY_AND_END[STALE])
 _RAFT: Final = _name(COMMAND) + _name(RAFT) + _name(b"cluster") + bytes((0, CLUSTER_ID_BYTES))
 _MESSAGES: Final = _name(b"messages")
-_WILLING: Final = _name(b"willing") + _name(b"True")
-_UNWILLING: Final = _name(b"willing") + _name(b"False")
+_CAN_LEAD: Final = _name(b"willing") + _name(b"True")
+_CANNOT_LEAD: Final = _name(b"willing") + _name(b"False")
 _SYNC_HISTORIES: Final = _name(b"lineages")
 
 # The length of a short value is below 256. So its first byte is 0, and is compared with the name.
@@ -271,11 +271,11 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
     ):
         return None
     messages_end = messages_at + (stream[messages_at - 2] << 8 | stream[messages_at - 1])
-    end = messages_end + len(_WILLING)
-    is_willing = stream[messages_end:end] == _WILLING
-    if not is_willing:
-        end = messages_end + len(_UNWILLING)
-        if stream[messages_end:end] != _UNWILLING:
+    end = messages_end + len(_CAN_LEAD)
+    can_lead = stream[messages_end:end] == _CAN_LEAD
+    if not can_lead:
+        end = messages_end + len(_CANNOT_LEAD)
+        if stream[messages_end:end] != _CANNOT_LEAD:
             return None
     sync_histories, sync_histories_at = None, end + _TO_SYNC_HISTORIES
     if stream[end : sync_histories_at - 2] == _SYNC_HISTORIES and sync_histories_at <= len(stream):
@@ -289,7 +289,7 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
     arguments: Values = {
         "cluster": stream[cluster_at:cluster_end],
         "messages": messages,
-        "willing": is_willing,
+        "willing": can_lead,
         "lineages": sync_histories,
         "room": None,
         "busy": None,

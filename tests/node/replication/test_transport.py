@@ -465,7 +465,7 @@ class SilenceTests(TransportCase):
         self.assertEqual(self.silent, ["node-2"])
 
     def test_alive_ticks(self) -> None:
-        """The time since the last silence counts, and only for a node that is willing to lead."""
+        """The time since the last silence counts, and only for a node that can lead."""
         self.hear("node-2")
         self.ticks(5)
         self.assertEqual(self.liveness.alive_ticks("node-2"), 5)

@@ -262,9 +262,9 @@ def _ids(group: Group) -> set[int]:
 
 def _watch_messages(patch: Patch, inspector: Inspector) -> None:
     def made_received(before: Any) -> Any:
-        def _message_received(self: RaftTransport, peer: Any, is_willing: bool) -> None:
+        def _message_received(self: RaftTransport, peer: Any, can_lead: bool) -> None:
             inspector.members.heard(self._name, peer.member.name)
-            before(self, peer, is_willing)
+            before(self, peer, can_lead)
 
         return _message_received
 

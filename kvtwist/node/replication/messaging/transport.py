@@ -94,7 +94,7 @@ class RaftTransport:
     :param name: of this node.
     :param seconds: a monotonic clock.
 
-    :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
+    :ivar can_lead: whether this node can lead. It cannot when its disk is full, or when
         it is stopping.
     :ivar usable_bytes: of this node's disk, for its node heartbeats
         (`kvtwist.node.replication.free_space`).
@@ -134,8 +134,8 @@ class RaftTransport:
         self._node_heartbeats_at, self._node_heartbeats_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
         self._on_return: Callable[[str], None] = lambda name: None
-        self._on_unwilling: Callable[[str], None] = lambda name: None
-        self.is_willing = True
+        self._on_cannot_lead: Callable[[str], None] = lambda name: None
+        self.can_lead = True
         self.usable_bytes: int | None = None
         self.cleanup_bytes = 0
         self.on_free_space: Callable[[str, int | None, int | None], None] = lambda *_: None
@@ -149,18 +149,18 @@ class RaftTransport:
         topology: Topology,
         on_message: Callable[[int, Message], None],
         on_return: Callable[[str], None],
-        on_unwilling: Callable[[str], None],
+        on_cannot_lead: Callable[[str], None],
     ) -> None:
         """The cluster is founded: start to send and accept messages.
 
         :param on_message: called with group and message.
         :param on_return: called with the name of a node that may have missed messages. It has a new
             connection, or its disk has free space again and it has loaded its replicas again.
-        :param on_unwilling: called with the name of a node that is no longer willing to lead.
+        :param on_cannot_lead: called with the name of a node that can no longer lead.
         """
         self._cluster_id = bytes.fromhex(topology.cluster_id)
         self._on_message, self._on_return = on_message, on_return
-        self._on_unwilling = on_unwilling
+        self._on_cannot_lead = on_cannot_lead
         self.follow(topology)
         self._note_attempts()
         self._peers_of_node.on_change(self._link_changed)
@@ -292,10 +292,10 @@ class RaftTransport:
     ) -> None:
         """Send *items* to *peer* over *link*. Without items, send a node heartbeat.
 
-        Nothing is sent unless the link leads to that member. Each box says whether this node is
-        willing to lead, and has its sync history, or *news* of sync histories. Only a heartbeat
-        also reports the free space on the disk, and whether the node is busy. A box that finds no
-        room is dropped, because Raft repeats what is lost.
+        Nothing is sent unless the link leads to that member. Each box says whether this node can
+        lead, and has its sync history, or *news* of sync histories. Only a heartbeat also reports
+        the free space on the disk, and whether the node is busy. A box that finds no room is
+        dropped, because Raft repeats what is lost.
         """
         # The link is down, or another member answers at that address.
         if not leads_to(link, peer.member.name):
@@ -306,7 +306,7 @@ class RaftTransport:
                 "messages": payload,
                 # Until it has tried all members, this node ignores Raft messages, so it cannot
                 # lead.
-                "willing": self.is_willing and self.has_tried_all,
+                "willing": self.can_lead and self.has_tried_all,
                 "lineages": news or self._rollback_detector.own or None,
                 "room": None if items else self.usable_bytes,
             }
@@ -346,7 +346,7 @@ class RaftTransport:
         self._message_received(peer, arguments["willing"])
         if not arguments["messages"]:
             self._node_heartbeat_received(peer, arguments)
-        elif self.has_tried_all:  # otherwise the sender repeats them when this node is willing
+        elif self.has_tried_all:  # otherwise the sender repeats them when this node can lead
             self._deliver(peer, name, arguments["messages"])
         return {}
 
@@ -541,11 +541,11 @@ class RaftTransport:
         for peer in self._peers.values():
             self._send(peer, peer.control, [])
 
-    def _message_received(self, peer: _Peer, is_willing: bool | None) -> None:
+    def _message_received(self, peer: _Peer, can_lead: bool | None) -> None:
         name = peer.member.name
-        if is_willing is False and self._liveness.is_willing(name):
-            self._on_unwilling(name)
-        if self._liveness.heard(name, is_willing):
+        if can_lead is False and self._liveness.can_lead(name):
+            self._on_cannot_lead(name)
+        if self._liveness.heard(name, can_lead):
             self._on_return(name)
 
     def _note_attempts(self) -> None:
