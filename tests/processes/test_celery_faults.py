@@ -33,12 +33,12 @@ class WorkerFaultTests(CeleryCase):
         self.until(self.states, {"running": 4})
         frozen.signal(SIGSTOP)
         self.app.control.add_consumer("cold", destination=["living@shop"])
-        for heir, slots in (("second", 2), ("third", 4)):
+        for successor, slots in (("second", 2), ("third", 4)):
             victim.kill_all()
             end = time.monotonic() + RETURN_SECONDS
-            victim = self.site.start(heir, "--without-mingle", f"--concurrency={slots}")
+            victim = self.site.start(successor, "--without-mingle", f"--concurrency={slots}")
             self.until(partial(self.received_by, victim), 4, end - time.monotonic())
-            self.until(partial(self.begun_by, heir), slots)
+            self.until(partial(self.begun_by, successor), slots)
         # No task has ended, so all four run side by side.
         self.assertEqual(self.site.labels("ended"), {})
 

@@ -60,8 +60,9 @@ class Origin:
     """Where the logs began when the layout was last switched.
 
     :ivar generation: follows the seal of the earlier groups.
-    :ivar voters: the first ones of each group. The *heirs* among them began with the sealed states.
-    :ivar empty: the voters that are no heirs. They began without data, as a minority.
+    :ivar voters: the first ones of each group. The *layout successors* among them began with the
+        sealed states.
+    :ivar empty: the voters that are no layout successors. They began without data, as a minority.
     """
 
     generation: int

@@ -309,7 +309,7 @@ class Topology:
         generation = self.groups[SHARED].generation
         return generation if is_seal(generation) else 0
 
-    def is_heir(self, group: int, replica: int | None) -> bool:
+    def is_layout_successor(self, group: int, replica: int | None) -> bool:
         origin = self.origin
         if origin is None or group == META:
             return False

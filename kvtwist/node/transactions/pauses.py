@@ -66,7 +66,9 @@ class Pauses:
         check_partitions(self._router, connection, numbers)
 
         replicas = [self._coordinator.leading_replica(number) for number in numbers]
-        if any(is_seal(each.log.generation) for each in replicas):  # heirs may repeat these terms
+        if any(
+            is_seal(each.log.generation) for each in replicas
+        ):  # layout successors may repeat these terms
             raise Unavailable(SWITCHING)
         answer = {
             "terms": [each.raft.term for each in replicas],

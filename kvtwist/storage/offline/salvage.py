@@ -5,8 +5,8 @@ election. The winner has every committed entry that any of these logs has (the R
 If its data is damaged, the next best replica is used (S3).
 
 **Layouts.** Each disk is read by its own map. One that has sealed its states, and has missed the
-switch, stands for its heir. A shared log is applied to all partitions together, and all come from
-the same disk if one is sound and complete.
+switch, stands for its layout successor. A shared log is applied to all partitions together, and all
+come from the same disk if one is sound and complete.
 
 **Which entries.** All entries of the log are applied, also those that may not be committed: a new
 leader would commit them, too. An acknowledged write can only be missing if no majority of the
@@ -247,11 +247,13 @@ def _survivor(at: int, disk: Disk, partition: int, is_old_copy: bool) -> Survivo
     return Survivor(at, id, last, log.configuration, is_old, era)
 
 
-def _as_heir(survivor: Survivor, disk: Disk, partition: int, latest: Topology) -> Survivor:
-    """What the replica would be after the map *latest*, if that makes it an heir."""
+def _as_layout_successor(
+    survivor: Survivor, disk: Disk, partition: int, latest: Topology
+) -> Survivor:
+    """What the replica would be after the map *latest*, if that makes it a layout successor."""
     row, origin = latest.row_of(partition), latest.origin
     id, header = row.replica_of(disk.name), load_header(group_of(partition), disk.engine)
-    if origin is None or id is None or header is None or not latest.is_heir(row.id, id):
+    if origin is None or id is None or header is None or not latest.is_layout_successor(row.id, id):
         return survivor
     if header.generation != origin.generation - 1:
         return survivor
@@ -395,7 +397,7 @@ class Salvage:
         for at, disk in enumerate(self._disks):
             try:
                 if found := _survivor(at, disk, partition, self._is_old_copy[at]):
-                    survivors.append(_as_heir(found, disk, partition, self._topology))
+                    survivors.append(_as_layout_successor(found, disk, partition, self._topology))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
         wanted = {each.id for each in self._topology.row_of(partition).replicas}

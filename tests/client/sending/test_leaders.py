@@ -52,8 +52,8 @@ class LeaderCase(DurableCase):
             self.patch(partitions._host.leader_balancer, "balance", lambda *_: None)
         replica = self.replicas(1).replica(self.group)
         partitions = partitions_of(self.cluster.nodes[1])
-        heir = partitions._host.groups[self.group].replica_of(f"node-{number}")
-        self.assertTrue(replica.hand_over(heir))
+        successor = partitions._host.groups[self.group].replica_of(f"node-{number}")
+        self.assertTrue(replica.hand_over(successor))
         self.cluster.run(1.0)
         self.assertTrue(self.led_by(number))
 

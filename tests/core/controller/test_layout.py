@@ -54,7 +54,9 @@ class OutrunTests(SynchronousTestCase):
 
     def test_the_outrun_member_begins_empty(self):
         after = self.decided((3, "node-3", VOTER))
-        self.assertEqual([after.is_heir(SHARED, id) for id in (9, 10, 11)], [True, True, False])
+        self.assertEqual(
+            [after.is_layout_successor(SHARED, id) for id in (9, 10, 11)], [True, True, False]
+        )
         self.assertEqual(decode(encode(after), after.epoch), after)
 
     def test_otherwise_all_must_report(self):

@@ -252,8 +252,8 @@ class SummaryTests(SynchronousTestCase):
 
     def test_nodes_that_answer_without_their_replicas(self) -> None:
         """As when one node has switched the layout, and the others have not yet."""
-        heir = verdict(0, (A, B, C), (), has_leader=False).replicas[0].status
-        seen = judge(0, (A, B, C), {A: heir}, {}, {})
+        successor = verdict(0, (A, B, C), (), has_leader=False).replicas[0].status
+        seen = judge(0, (A, B, C), {A: successor}, {}, {})
         members = dict.fromkeys((A, B, C), UP)
         self.check(
             summarize([seen], members, 3),

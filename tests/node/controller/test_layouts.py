@@ -371,15 +371,15 @@ class SwitchTests(LayoutCase):
         self.until(lambda: self.replicas(number).partitions[3].revision == 2)
         self.assert_sound()
 
-    def test_an_old_copy_is_no_heir(self):
+    def test_an_old_copy_is_no_layout_successor(self):
         copy = self.cluster.disks[3].copy()
         self.outcome(self.add_to_all())
         self.switch("one")
-        heirs = self.map
+        layout_successors = self.map
         self.cluster.crash(3)
         self.cluster.disks[3] = copy
         node = self.cluster.start_node(3)
-        self.assertFalse(partitions_of(node)._host.can_follow(heirs))
+        self.assertFalse(partitions_of(node)._host.can_follow(layout_successors))
         self.run_for(15)
         self.assertEqual(self.values(), [1] * PARTITIONS)
 
@@ -701,7 +701,7 @@ class SalvageTests(LayoutCase):
         return [int(found[key.encode()]) for key in KEYS]
 
     def test_disks_in_both_layouts(self):
-        """The disk that has missed the switch stands for its heir."""
+        """The disk that has missed the switch stands for its layout successor."""
         late = self.other_than(self.leader(META))
         for groups, value in (("one", 1), ("each", 2)):
             self.want(groups)

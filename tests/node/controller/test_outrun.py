@@ -57,12 +57,12 @@ class OutrunCase(LayoutCase):
         self.run_for(12)
         self.result(self.client.change_map("remove", "node-3"))
 
-    def until_spread(self, *heirs, empty=()):
+    def until_spread(self, *successors, empty=()):
         self.until(lambda: not self.map.is_shared, 60, 0.05)
         row, origin = self.map.groups[SHARED], self.map.origin
         numbers = [int(row.member_of(id)[-1]) for id in origin.voters]
-        self.assertEqual(numbers, [*heirs, *empty])
-        self.assertEqual(origin.empty, origin.voters[len(heirs) :])
+        self.assertEqual(numbers, [*successors, *empty])
+        self.assertEqual(origin.empty, origin.voters[len(successors) :])
 
     def until_left_empty(self):
         self.cluster.start_node(3)

@@ -337,7 +337,7 @@ class Inspector:
         self.members.changed(self.topology, topology)
         self.ledger.follow(topology)
         is_switch = self.topology is not None and self.topology.origin != topology.origin
-        if is_switch:  # heirs run, whatever became of the replicas before them
+        if is_switch:  # layout successors run, whatever became of the replicas before them
             self.counts[f"layout: {'shared' if topology.is_shared else 'spread'}"] += 1
             self.counts["layout: empty voters"] += len(topology.origin.empty)
             self.broken, self.at_risk = {META: self.broken.get(META, set())}, self.at_risk & {META}

@@ -32,17 +32,17 @@ FOUND_BY = {
     "majority_decides_a_switch": "CancelTests.test_all_must_report",
     "cancelled_seal_counts": "CancelTests.test_the_report_of_a_cancelled_seal",
     "timer_ends_a_seal": "CancelTests.test_without_the_meta_group",
-    "heirs_reuse_ids": "SwitchTests.test_numbers_rise",
+    "layout_successors_reuse_ids": "SwitchTests.test_numbers_rise",
     "map_in_its_own_batch": "SwitchTests.test_the_map_and_the_logs_are_one_batch",
-    "heirs_begin_at_index_1": "SwitchTests.test_numbers_rise",
-    "heirs_begin_in_term_1": "SwitchTests.test_numbers_rise",
+    "layout_successors_begin_at_index_1": "SwitchTests.test_numbers_rise",
+    "layout_successors_begin_in_term_1": "SwitchTests.test_numbers_rise",
     "one_stamp_for_all": "SharedTests.test_each_has_its_own_log_time",
     "partitions_saved_apart": "SharedTests.test_all_are_saved_at_one_index",
     "latest_stays": "SharedTests.test_a_backup_sees_transactions",
     "only_the_home_has_locks": "SwitchTests.test_an_open_transaction",
-    "heirs_drop_intents": "SwitchTests.test_an_open_transaction",
-    "heirs_load_their_states": "SwitchTests.test_a_watch_goes_on",
-    "heirs_drop_sessions": "SwitchTests.test_sessions_stay",
+    "layout_successors_drop_intents": "SwitchTests.test_an_open_transaction",
+    "layout_successors_load_their_states": "SwitchTests.test_a_watch_goes_on",
+    "layout_successors_drop_sessions": "SwitchTests.test_sessions_stay",
     "seal_never_cancelled": "CancelTests.test_all_must_report",
     "switch_begins_again_at_once": "CancelTests.test_all_must_report",
 }
@@ -113,8 +113,9 @@ def timer_ends_a_seal(patch: Patch) -> None:
 
 
 @mutant
-def heirs_reuse_ids(patch: Patch) -> None:
-    """An heir gets the id of an earlier replica, whose messages may still be under way."""
+def layout_successors_reuse_ids(patch: Patch) -> None:
+    """A layout successor gets the id of an earlier replica, whose messages may still be under
+    way."""
 
     def made(before: Any) -> Any:
         def _switched(topology: Any, *rest: Any) -> Any:
@@ -142,13 +143,13 @@ def map_in_its_own_batch(patch: Patch) -> None:
 
 
 @mutant
-def heirs_begin_at_index_1(patch: Patch) -> None:
+def layout_successors_begin_at_index_1(patch: Patch) -> None:
     """New sessions get the ids of old ones."""
     patch.replace(layout, "_switched", lambda before: lambda at, _, *rest: before(at, 1, *rest))
 
 
 @mutant
-def heirs_begin_in_term_1(patch: Patch) -> None:
+def layout_successors_begin_in_term_1(patch: Patch) -> None:
     """New transactions get the ids of old ones."""
     patch.replace(
         layout, "_switched", lambda before: lambda at, index, _, empty: before(at, index, 1, empty)
@@ -238,19 +239,19 @@ def _at_the_switch(patch: Patch, spoil: Any) -> None:
 
 
 @mutant
-def heirs_drop_intents(patch: Patch) -> None:
+def layout_successors_drop_intents(patch: Patch) -> None:
     """A transaction that is open at the switch loses some of its parts."""
     _at_the_switch(patch, lambda e: [*map(e.transactions.unlock, [*e.transactions.intents])])
 
 
 @mutant
-def heirs_drop_sessions(patch: Patch) -> None:
+def layout_successors_drop_sessions(patch: Patch) -> None:
     """A write that is sent again after the switch has an unknown outcome."""
     _at_the_switch(patch, lambda state: setattr(state, "sessions", Sessions()))
 
 
 @mutant
-def heirs_load_their_states(patch: Patch) -> None:
+def layout_successors_load_their_states(patch: Patch) -> None:
     """The states come from the disk, which has no history of changes."""
 
     def made(before: Any) -> Any:

@@ -47,12 +47,14 @@ class LayoutRules:
         if min(origin.voters) < max(e.next_replica for e in before.groups.values() if e.id != META):
             self._wrong("replica_id_is_allocated_once", f"{origin} after {before.groups}")
         row, holders = after.groups[SHARED], before.groups[SHARED].members
-        heirs = [name for name in holders if row.replica_of(name) not in origin.empty]
+        layout_successors = [name for name in holders if row.replica_of(name) not in origin.empty]
         may_be_empty = before.is_shared and before.cluster_version >= EMPTY_VOTERS_SINCE
-        if 2 * len(heirs) <= len(origin.voters) or (origin.empty and not may_be_empty):
-            self._wrong("switch_is_unanimous", f"only {heirs} are heirs in {origin}")
+        if 2 * len(layout_successors) <= len(origin.voters) or (origin.empty and not may_be_empty):
+            self._wrong(
+                "switch_is_unanimous", f"only {layout_successors} are layout successors in {origin}"
+            )
         for number in range(after.settings.partitions):
-            for name in heirs:
+            for name in layout_successors:
                 self._has_sealed(Holder(name, before.member(name).identity), number, seal)
             entry, _ = self._sealed[seal, number]
             if origin.index <= entry.index or origin.term <= entry.term:
@@ -76,4 +78,6 @@ class LayoutRules:
         for each in replica.partitions:
             _, digest = self._sealed[origin.generation - 1, each.number]
             if digest_of(each) != digest or each.machine.generation != origin.generation:
-                self._wrong("heirs_begin_with_the_sealed_state", f"{name}: {each.number}")
+                self._wrong(
+                    "layout_successors_begin_with_the_sealed_state", f"{name}: {each.number}"
+                )

@@ -11,7 +11,7 @@ Everything else comes from the disk. A disk is refused if it is older than the w
 brings all later changes. It is not one of the first voters, so it cannot start an election before
 its group has made it a voter.
 
-**An heir** begins with the states that the replicas of the other layout have sealed
+**A layout successor** begins with the states that the replicas of the other layout have sealed
 (`kvtwist.core.controller.layout`). They stay where they are, on the disk and in memory. A voter
 that a switch leaves empty begins like a new replica.
 """
@@ -76,7 +76,7 @@ class ReplicaRecovery:
     :param name: of the node.
     :param random: numbers from 0 to 1, for election timeouts.
 
-    :ivar inherited: the states that heirs will begin with, by stored id.
+    :ivar inherited: the states that layout successors will begin with, by stored id.
     """
 
     def __init__(self, name: str, directory: DataDirectory, random: Callable[[], float]) -> None:
@@ -94,7 +94,7 @@ class ReplicaRecovery:
         """Load or create the logs of this node's replicas, and return the ids of their groups.
 
         1. Finish the restore of a backup, if there was one.
-        2. Load each log. A missing log is created empty, unless its replica is an heir.
+        2. Load each log. A missing log is created empty, unless its replica is a layout successor.
         3. Sync the new logs, together with the removal of unfinished snapshots.
         4. Check all logs against their watermarks, which detect a store that was rolled back.
 
@@ -106,9 +106,9 @@ class ReplicaRecovery:
         loaded = {group: self._load(group) for group in local}
         batch = remove_orphans(self._directory.engine)
         new = [group for group, restored in loaded.items() if restored is None]
-        # An heir gets its log together with the map that names it, so a missing log was lost. An
-        # empty log would not match the states that the heir has inherited.
-        if lost := [group for group in new if topology.is_heir(group, local[group])]:
+        # A layout successor gets its log together with the map that names it, so a missing log was
+        # lost. An empty log would not match the states that the layout successor has inherited.
+        if lost := [group for group in new if topology.is_layout_successor(group, local[group])]:
             raise StoreDamaged(f"the log of group {lost[0]} is missing")
         self._create(batch, topology, new)
         # An ordinary restart changes nothing, and needs no sync.
@@ -128,7 +128,9 @@ class ReplicaRecovery:
         """
         self._topology = topology
         held = self.held()
-        self._is_new = {group for group in added if not topology.is_heir(group, held[group])}
+        self._is_new = {
+            group for group in added if not topology.is_layout_successor(group, held[group])
+        }
         count = sum(len(topology.stored_ids(group)) for group in held)
         self._cache_bytes_max = cache_bytes_of_group(count)
 
@@ -136,17 +138,22 @@ class ReplicaRecovery:
         """The replicas of this node, by group."""
         return replicas_at(self._name, self._topology.groups)
 
-    def _new_heirs(self, topology: Topology) -> list[int]:
+    def _new_layout_successors(self, topology: Topology) -> list[int]:
         held = self.held()
         return [
             group
             for group, id in replicas_at(self._name, topology.groups).items()
-            if topology.is_heir(group, id) and held.get(group) != id
+            if topology.is_layout_successor(group, id) and held.get(group) != id
         ]
 
     def has_legacy_for(self, topology: Topology) -> bool:
-        """Whether the disk has the sealed states for all heirs that the later *topology* adds."""
-        ids = [id for group in self._new_heirs(topology) for id in topology.stored_ids(group)]
+        """Whether the disk has the sealed states for all layout successors that the later
+        *topology* adds."""
+        ids = [
+            id
+            for group in self._new_layout_successors(topology)
+            for id in topology.stored_ids(group)
+        ]
         headers = [load_header(id, self._directory.engine) for id in ids]
         seal = topology.origin.generation - 1 if topology.origin else 0
         return all(each is not None and each.generation == seal for each in headers)
@@ -161,22 +168,24 @@ class ReplicaRecovery:
     ) -> list[int]:
         """Put into *batch* what the later *topology* changes in the replicas of this node.
 
-        First the *ended* replicas are deleted, except for the states that heirs take over. Then
-        each heir gets a log that continues those states. The other *added* replicas begin empty.
+        First the *ended* replicas are deleted, except for the states that layout successors take
+        over. Then each layout successor gets a log that continues those states. The other *added*
+        replicas begin empty.
 
         :param states: of the partitions that have run until now, by stored id.
         :returns: the stored ids of the states that it deletes.
         """
-        heirs = self._new_heirs(topology)
-        kept = {id for group in heirs for id in topology.stored_ids(group)}
+        layout_successors = self._new_layout_successors(topology)
+        kept = {id for group in layout_successors for id in topology.stored_ids(group)}
         ids = [id for group in ended for id in self._topology.stored_ids(group)]
         for id in ids:
-            # A state that an heir takes over stays on the disk, and loses only its old log.
+            # A state that a layout successor takes over stays on the disk, and loses only its old
+            # log.
             (remove_log if id in kept else remove_group)(batch, id)
         # This follows the deletions, because a new log may have the id of an ended one.
-        for group in heirs:
+        for group in layout_successors:
             self._inherit(batch, topology, group, states)
-        self._create(batch, topology, [group for group in added if group not in heirs])
+        self._create(batch, topology, [group for group in added if group not in layout_successors])
         return [id for id in ids if id not in kept]
 
     def _inherit(

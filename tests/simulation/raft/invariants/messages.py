@@ -165,7 +165,7 @@ def snapshot_is_of_the_log(ledger: Ledger, view: View, message: InstallSnapshot)
 
 
 @holds("TimeoutNow")
-def heir_has_the_log(ledger: Ledger, view: View, message: TimeoutNow) -> str | None:
+def successor_has_the_log(ledger: Ledger, view: View, message: TimeoutNow) -> str | None:
     """Leadership is transferred only to a voter that has the whole log (dissertation, 3.10;
     R15)."""
     raft, disk = view.member.raft, ledger.disk(message.to)
