@@ -17,8 +17,8 @@ from kvtwist.proxies.http.consul.alarms import Alarm, Alarms, Subject, ring
 from kvtwist.proxies.http.consul.groups import Groups
 from kvtwist.proxies.http.consul.indexes import EMPTY_INDEX
 from kvtwist.proxies.http.consul.layout import entry_of
+from kvtwist.proxies.http.consul.listing_cache import ListingCache, Wanted
 from kvtwist.proxies.http.consul.replies import Form
-from kvtwist.proxies.http.consul.shelf import Shelf, Wanted
 from kvtwist.proxies.http.consul.store import Store
 from kvtwist.proxies.http.consul.verbs import UNKNOWN_INDEX, Entry
 from kvtwist.proxies.http.messages import Response
@@ -62,7 +62,7 @@ class Queries:
         self._alarms = Alarms(store)
         seconds = store.settings.timeout_seconds
         self._keys = Groups[Query, _State](store.reactor, self._get, seconds)
-        self._shelf = Shelf(store)
+        self._listing_cache = ListingCache(store)
         self._reads = Reads(store.reactor, store.client)
         self._is_stopped = False
 
@@ -141,7 +141,7 @@ class Queries:
         (key, is_prefix), form, is_stale = query
         if not is_prefix:
             return self._keys.run(query, query)
-        listing = self._shelf.read(Wanted(key, form, is_stale, stores_index), is_blocking)
+        listing = self._listing_cache.read(Wanted(key, form, is_stale, stores_index), is_blocking)
         return listing.addCallback(lambda listed: self._state_of(*listed))
 
     async def _get(self, queries: list[Query]) -> list[_State]:

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, gatherResults
 from kvtwist.client import RangeCopy
 from kvtwist.client.kv import scan
 from kvtwist.client.kv.snapshots.rounds import Rounds
-from kvtwist.proxies.http.consul import replies, shelf
+from kvtwist.proxies.http.consul import listing_cache, replies
 from kvtwist.proxies.http.consul.store import Store
 from kvtwist.testing.network import NetworkQuality
 from tests.client.recipes.case import simulated, together
@@ -195,7 +195,7 @@ class BusyTests(ListingCase):
 class ManyTests(ListingCase):
     @simulated
     async def test_listings_queue_unless_there_is_an_outage(self):
-        self.patch(shelf, "SMALL_AT_ONCE", 4)
+        self.patch(listing_cache, "SMALL_AT_ONCE", 4)
         self.slow_network(NetworkQuality(0.15))
         proxy = Proxy(self.kv, read_timeout_seconds=3)
         await proxy.put("k")
@@ -213,11 +213,11 @@ class ManyTests(ListingCase):
             each.cancel()
             self.failureResultOf(each, CancelledError)
         await self.sleep(1)
-        self.assertEqual(len(probes), shelf.SMALL_AT_ONCE)
+        self.assertEqual(len(probes), listing_cache.SMALL_AT_ONCE)
 
     @simulated
     async def test_a_herd_delays_no_latecomer_and_then_idles(self):
-        self.patch(shelf, "SMALL_AT_ONCE", 2)
+        self.patch(listing_cache, "SMALL_AT_ONCE", 2)
         proxy, forms = Proxy(self.kv), ("recurse", "keys", "keys&separator=/")
         await self.kv.put_many({f"w{number}/a/b": "" for number in range(90)})
         listed, ended = [], []
@@ -247,7 +247,7 @@ class ManyTests(ListingCase):
 
     @simulated
     async def test_large_listings_do_not_hold_up_small_ones(self):
-        self.patch(shelf, "SMALL_BYTES_MAX", 1000)
+        self.patch(listing_cache, "SMALL_BYTES_MAX", 1000)
         await self.kv.put_many({f"{{{tag}}}{at}": "" for tag in "abcd" for at in range(2500)})
         proxy = Proxy(self.kv)
         self.slow_network(NetworkQuality(0.05))
@@ -259,7 +259,7 @@ class ManyTests(ListingCase):
 
     @simulated
     async def test_kept_listings_are_bounded(self):
-        self.patch(shelf, "KEPT_BYTES_MAX", 3 * shelf.KEPT_BYTES)
+        self.patch(listing_cache, "KEPT_BYTES_MAX", 3 * listing_cache.KEPT_BYTES)
         kept = ""
         for prefix in "abcadbac":
             before = self.pages()

@@ -36,7 +36,7 @@ class Wanted(NamedTuple):
     stores_index: bool
 
 
-class Shelf:
+class ListingCache:
     """The listings of one proxy."""
 
     def __init__(self, store: Store) -> None:
