@@ -47,9 +47,9 @@ _KEY_BYTES: Final = 64
 """What a record takes besides its key and value."""
 _FILE_BYTES: Final = 64 << 20
 """RocksDB rewrites whole files, so ranges that are closer than this are compacted as one."""
-_REST_SECONDS_MIN: Final = 60.0
-_REST_FACTOR: Final = 100
-_LOW_REST_FACTOR: Final = 10
+_PAUSE_SECONDS_MIN: Final = 60.0
+_PAUSE_FACTOR: Final = 100
+_LOW_PAUSE_FACTOR: Final = 10
 _LOW_BYTES_MIN: Final = 256 << 10
 """On a low disk, so much garbage is worth a compaction."""
 
@@ -89,7 +89,7 @@ class Reclaimer:
         # not cause the next one. Only the deletion of a range can turn them into garbage.
         self._survived_bytes = 0
         self._has_deleted_range = False
-        self._rest_until = self._low_rest_until = 0.0
+        self._pause_until = self._low_pause_until = 0.0
         self._garbage_bytes = _LOW_BYTES_MIN  # at most, since everything was compacted
 
     def note_commit(self, size_bytes: int, deletes_range: bool) -> None:
@@ -103,14 +103,14 @@ class Reclaimer:
         for data, size_bytes in found.live.items():
             self._peaks[data] = max(size_bytes, self._peaks.get(data, 0))
         self._survived_bytes = min(self._survived_bytes, found.size_bytes)
-        if self._has_deleted_range and now >= self._rest_until:
+        if self._has_deleted_range and now >= self._pause_until:
             self._survived_bytes = 0
         needed_bytes = max(sum(found.live.values()), self._survived_bytes)
         allowed_bytes = 2 * needed_bytes + SLACK_BYTES + BUSY_FACTOR * written_bytes
         if found.size_bytes > allowed_bytes and _has_free_space(found, needed_bytes):
             return self._plan_everything(found)
         ranges = self._plan_partitions(found, is_low)
-        is_due = self._garbage_bytes >= _LOW_BYTES_MIN and now >= self._low_rest_until
+        is_due = self._garbage_bytes >= _LOW_BYTES_MIN and now >= self._low_pause_until
         if is_low and is_due and not ranges and _has_free_space(found, sum(found.live.values())):
             return self._plan_everything(found)
         return ranges
@@ -122,8 +122,8 @@ class Reclaimer:
     def compacted_everything(self, size_bytes: int, began: float, now: float) -> None:
         """:param size_bytes: of the store afterwards."""
         self._survived_bytes = size_bytes
-        self._rest_until = now + max(_REST_SECONDS_MIN, _REST_FACTOR * (now - began))
-        self._low_rest_until = now + _LOW_REST_FACTOR * (now - began)
+        self._pause_until = now + max(_PAUSE_SECONDS_MIN, _PAUSE_FACTOR * (now - began))
+        self._low_pause_until = now + _LOW_PAUSE_FACTOR * (now - began)
 
     def _plan_partitions(self, found: Measurement, is_low: bool) -> list[Range]:
         live = found.live

@@ -11,8 +11,8 @@ Clients race for a free lock, and the last holder usually wins. So a client that
   for ever.
 * Only the reserving waiter writes while the lock is held. It renews the reservation, and deletes it
   when it has the lock or gives up. The reservation of a dead waiter expires.
-* A waiter that is passed again and again *rests* between two looks, unless it has the reservation.
-  Otherwise each turn would cost requests of all waiters.
+* A waiter that is passed again and again *backs off* between two looks, unless it has the
+  reservation. Otherwise each turn would cost requests of all waiters.
 
 A reservation is only advice. Mutual exclusion rests on the lock's own key, so every error here is
 ignored.
@@ -52,12 +52,13 @@ all."""
 QUICK_TURN_SECONDS: Final = 0.1
 QUICK_TURN_WEIGHT: Final = 4.0
 SLOW_TURN_WEIGHT: Final = 0.25
-"""Longer turns count less: they cause few requests, and rests disturb the order."""
-RESTLESS_TURNS: Final = 8
-REST_SECONDS: Final = 0.05
-REST_SECONDS_MAX: Final = 4.0
-"""Once the turns of others weigh `RESTLESS_TURNS`, a waiter rests for a random part of this time.
-It doubles with each further unit of weight, up to half of the time that the waiter has waited."""
+"""Longer turns count less: they cause few requests, and backoffs disturb the order."""
+TURNS_BEFORE_BACKOFF: Final = 8
+BACKOFF_SECONDS: Final = 0.05
+BACKOFF_SECONDS_MAX: Final = 4.0
+"""Once the turns of others weigh `TURNS_BEFORE_BACKOFF`, a waiter backs off for a random part of
+this time. It doubles with each further unit of weight, up to half of the time that the waiter has
+waited."""
 
 _Result = TypeVar("_Result")
 
@@ -77,7 +78,7 @@ class Reservation:
         self._version = 0
         self._joined = self._looked = 0.0
         self._lost_races, self._turns = 0, 0.0
-        self._resting: Deferred[None] | None = None
+        self._backing_off: Deferred[None] | None = None
         self._running: Deferred[None] | None = None
         self._waiting: Deferred[Any] | None = None
         self._has_left = False
@@ -104,18 +105,18 @@ class Reservation:
             self._joined = self._looked = self._kv.seconds()
             self._running = Deferred.fromCoroutine(self._run(ticket))
 
-    async def rest(self, seconds_max: float) -> None:
+    async def back_off(self, seconds_max: float) -> None:
         """Another client has taken the lock. Pause if many seem to wait."""
         is_quick = self._kv.seconds() - self._looked < QUICK_TURN_SECONDS
         self._turns += QUICK_TURN_WEIGHT if is_quick else SLOW_TURN_WEIGHT
-        if not self.is_mine and (seconds := min(self._rest_seconds(), seconds_max)) > 0:
-            self._resting = pause_up_to(self._kv, seconds)
-            await self._resting
+        if not self.is_mine and (seconds := min(self._backoff_seconds(), seconds_max)) > 0:
+            self._backing_off = pause_up_to(self._kv, seconds)
+            await self._backing_off
         self._looked = self._kv.seconds()
 
-    def _rest_seconds(self) -> float:
-        more, waited_seconds = self._turns - RESTLESS_TURNS, self._kv.seconds() - self._joined
-        seconds = backoff(int(more), REST_SECONDS, REST_SECONDS_MAX) if more >= 0 else 0.0
+    def _backoff_seconds(self) -> float:
+        more, waited_seconds = self._turns - TURNS_BEFORE_BACKOFF, self._kv.seconds() - self._joined
+        seconds = backoff(int(more), BACKOFF_SECONDS, BACKOFF_SECONDS_MAX) if more >= 0 else 0.0
         return min(seconds, waited_seconds / 2)
 
     def leave(self) -> Deferred[None]:
@@ -143,8 +144,12 @@ class Reservation:
             while True:
                 try:
                     await (self._renew() if self.is_mine else self._compete(ticket))
-                    if self.is_mine and self._resting is not None and not self._resting.called:
-                        self._resting.callback(None)
+                    if (
+                        self.is_mine
+                        and self._backing_off is not None
+                        and not self._backing_off.called
+                    ):
+                        self._backing_off.callback(None)
                 except KvtwistError:
                     self._version = 0
                     await self._pause(self._ttl_seconds / 3)
@@ -154,7 +159,7 @@ class Reservation:
 
     async def _compete(self, ticket: int) -> None:
         """Write the reservation, or wait until that of an earlier waiter changes."""
-        await self._pause(self._kv.random() * max(SPREAD_SECONDS, self._rest_seconds()))
+        await self._pause(self._kv.random() * max(SPREAD_SECONDS, self._backoff_seconds()))
         record = await self._until_left(self._read())
         if record is not None and self._wrote(record):
             self._version = record.version  # the answer was lost

@@ -136,7 +136,7 @@ class Lock(Acquisition[HeldLock]):
             pause_seconds = backoff(lost_races, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             while record is not None:
                 self._reservation.join(record.version)
-                await self._reservation.rest((end_seconds - self._seconds()) / 2)
+                await self._reservation.back_off((end_seconds - self._seconds()) / 2)
                 record = await self._wait_until_free(record, end_seconds, pause_seconds)
             lost_races += 1
 

@@ -176,7 +176,7 @@ class TakeTests(LockCase):
         self.assertLess(median(seconds), 0.01, seconds)
 
     def test_a_passed_waiter_sends_few_requests(self) -> None:
-        """It reads the key only after its own try, and soon rests between its looks."""
+        """It reads the key only after its own try, and soon backs off between its looks."""
         self.take()
         with mock.patch.object(
             NodeCalls, "send", autospec=True, side_effect=NodeCalls.send

@@ -95,7 +95,7 @@ class Finder:
         self._waiting: Deferred[Any] | None = None
         self._backlog_searches: dict[Deferred[Any], None] = {}
         self._is_idle = self._has_lost = self._is_short = False
-        self._rest_seconds = -inf
+        self._backoff_end_seconds = -inf
 
     def find_at_once(self, where: Where) -> Deferred[Entry | None]:
         """Like `find`, for a backlog. It may scan, but returns ``None`` rather than wait."""
@@ -110,7 +110,7 @@ class Finder:
         kv = where.kv
         if entry := self._next(kv):
             return succeed(entry)
-        if self._is_short or self._waiting is not None or kv.seconds() < self._rest_seconds:
+        if self._is_short or self._waiting is not None or kv.seconds() < self._backoff_end_seconds:
             return succeed(None)
         finding: Deferred[Entry | None] = Deferred[Any]().addCallback(
             lambda _: Deferred.fromCoroutine(self.find(where, inf, True))
@@ -170,8 +170,8 @@ class Finder:
         """Once for each run, however many of its claims are lost."""
         if not self._has_lost:
             now, pauses = kv.seconds(), CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
-            misses = self._misses if now - self._rest_seconds < FRESH_SECONDS else 0
-            self._rest_seconds = now + kv.random() * backoff(misses, *pauses)
+            misses = self._misses if now - self._backoff_end_seconds < FRESH_SECONDS else 0
+            self._backoff_end_seconds = now + kv.random() * backoff(misses, *pauses)
             self._misses, self._has_lost = min(MISSES_MAX, misses + 1), True
 
     def _announce(self, place: bytes) -> None:
@@ -203,7 +203,7 @@ class Finder:
 
     async def _wait(self, where: Where, end_seconds: float) -> Entry | None:
         kv = where.kv
-        seconds = min(self._rest_seconds, end_seconds) - kv.seconds()
+        seconds = min(self._backoff_end_seconds, end_seconds) - kv.seconds()
         if seconds > 0 and not self._run:
             await kv.links.pause(seconds)
         while not (entry := self._next(kv) or await self._search(where)):

@@ -8,7 +8,7 @@ was in the log at the last round is committed, the next `ROUND_BYTES` of them fo
 bounds their wait, and the log still has only so many bytes of large values, and one value more.
 
 A client's next request follows its answer, as a write follows the opening of its session. If huge
-values followed each other at once, each such step would wait for one. So the log rests between two
+values followed each other at once, each such step would wait for one. So the log pauses between two
 of them, if other writes have waited behind the first.
 """
 
@@ -37,7 +37,7 @@ WAITING_BYTES_MAX = 56 << 20
 """With the bytes in the log, this is Raft's ``uncommitted_bytes_max``. Further writes are refused.
 A higher limit needs more memory, and a lower limit refuses bursts that a log of their own would
 accept."""
-REST_PART = 0.25
+PAUSE_PART = 0.25
 """The rest before a huge write is this part of the time for which that write was the next in turn.
 A longer rest slows down bulk loads, and a shorter one lets fewer small writes through."""
 _REQUEST_BYTES = 256
@@ -65,7 +65,7 @@ class LargeWrites:
         self._waiting_bytes = 0
         self._round_end_index = 0  # the later entries have all passed the waiting writes
         self._first_ticks = 0  # for how long the first waiting write has been the first
-        self._rest_end_ticks: int | None = None  # in those ticks, once its turn has come
+        self._pause_end_ticks: int | None = None  # in those ticks, once its turn has come
 
     def must_wait(self, command: Logged) -> bool:
         if not self.waiting and self._has_room():
@@ -105,10 +105,10 @@ class LargeWrites:
             is_in_round = is_new_round and resumed_bytes <= ROUND_BYTES
             if not self.waiting or not (has_stopped or is_in_round or self._has_room()):
                 return
-            if not has_stopped and self._rests():
+            if not has_stopped and self._pauses():
                 return
             keys, size_bytes, resume = self.waiting.popleft()
-            self._first_ticks, self._rest_end_ticks = 0, None
+            self._first_ticks, self._pause_end_ticks = 0, None
             self._waiting_bytes -= size_bytes
             for key in keys:
                 if others := self._counts_by_key.pop(key) - 1:
@@ -117,13 +117,13 @@ class LargeWrites:
             resumed_bytes += size_bytes
             self._round_end_index = self._raft.last_index
 
-    def _rests(self) -> bool:
+    def _pauses(self) -> bool:
         """Whether the first write, whose turn has come, still leaves the log to small ones."""
-        if self._rest_end_ticks is None:
+        if self._pause_end_ticks is None:
             has_others = self._raft.last_index > self._round_end_index
-            part = REST_PART if has_others and self.waiting[0][1] > HUGE_BYTES else 0
-            self._rest_end_ticks = self._first_ticks + ceil(part * self._first_ticks)
-        return self._first_ticks < self._rest_end_ticks and self._raft.role is Role.LEADER
+            part = PAUSE_PART if has_others and self.waiting[0][1] > HUGE_BYTES else 0
+            self._pause_end_ticks = self._first_ticks + ceil(part * self._first_ticks)
+        return self._first_ticks < self._pause_end_ticks and self._raft.role is Role.LEADER
 
     def _has_room(self) -> bool:
         raft = self._raft
