@@ -2,8 +2,8 @@
 
 Of two rounds that have read the same key, the first to commit wins, and that is nearly always the
 smaller one. So one busy client could starve hundreds at another gateway. Therefore, while a key has
-*rivals*, a larger round writes a *turn record* for it in ``kvtwist/claim``, and deletes that with
-its commit. The other gateways' rounds give way.
+*contenders*, a larger round writes a *turn record* for it in ``kvtwist/claim``, and deletes that
+with its commit. The other gateways' rounds give way.
 
 A turn record is only advice: safety rests on the conditions of each commit. So it does no harm that
 a later turn record replaces it. ::
@@ -28,13 +28,13 @@ from kvtwist.gateway.engines.grouping import GroupedEngine, IsLate
 
 TURN_MS: Final = 1000
 POLL_SECONDS: Final = 0.01
-RIVAL_SECONDS: Final = 2.0
-"""A key has rivals for so long after a sign of them."""
+CONTENDER_SECONDS: Final = 2.0
+"""A key has contenders for so long after a sign of them."""
 BUSY_ROUNDS: Final = 4
 BUSY_SECONDS: Final = 0.5
 LOOK_SECONDS: Final = 0.05
-"""A blind put never loses, so it would notice no rival. Hence a gateway looks for a turn record so
-often while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
+"""A blind put never loses, so it would notice no contender. Hence a gateway looks for a turn record
+so often while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
 
 _HEAD: Final = Struct(">QQ")
 
@@ -54,19 +54,21 @@ class TurnRecords:
         self._counts: dict[bytes, int] = {}
         self._busy: set[bytes] = set()
         self._counted_since = self._looked_at = 0.0
-        self._rivals_until: dict[bytes, float] = {}
+        self._contenders_until: dict[bytes, float] = {}
 
-    def note_rivals(self, keys: Sequence[bytes]) -> None:
-        self._rivals_until |= dict.fromkeys(keys, self._reactor.seconds() + RIVAL_SECONDS)
+    def note_contenders(self, keys: Sequence[bytes]) -> None:
+        self._contenders_until |= dict.fromkeys(keys, self._reactor.seconds() + CONTENDER_SECONDS)
 
-    def has_rivals(self, keys: Sequence[bytes]) -> bool:
+    def has_contenders(self, keys: Sequence[bytes]) -> bool:
         if (now := self._reactor.seconds()) > self._counted_since + BUSY_SECONDS:
             self._counts, self._counted_since = {}, now
-            self._rivals_until = {k: end for k, end in self._rivals_until.items() if end > now}
-        return not self._rivals_until.keys().isdisjoint(keys)
+            self._contenders_until = {
+                k: end for k, end in self._contenders_until.items() if end > now
+            }
+        return not self._contenders_until.keys().isdisjoint(keys)
 
     def look_out(self, keys: Sequence[bytes], is_late: IsLate) -> None:
-        """For a round without rivals, which does not wait for it."""
+        """For a round without contenders, which does not wait for it."""
         for key in keys:
             count = self._counts[key] = self._counts.get(key, 0) + 1
             if count >= BUSY_ROUNDS:
@@ -78,13 +80,13 @@ class TurnRecords:
     async def _look(self, keys: Iterable[bytes], is_late: IsLate) -> None:
         with suppress(KvtwistError):
             (entry,) = await self._engine.read([TURN_RECORD], True, is_late)
-            self.note_rivals(self._in_others_turn(entry, keys))
+            self.note_contenders(self._in_others_turn(entry, keys))
 
     async def give_way(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """Wait for the end of another gateway's turn at one of *keys*, not for the next one."""
         (first,) = (entry,) = await self._engine.read([TURN_RECORD], is_late=is_late)
         while entry == first and self._in_others_turn(entry, keys):
-            self.note_rivals(keys)
+            self.note_contenders(keys)
             await deferLater(self._reactor, POLL_SECONDS)
             (entry,) = await self._engine.read([TURN_RECORD], is_late=is_late)
 

@@ -57,10 +57,10 @@ from kvtwist.runtime.drain import Drain
 
 PAUSE_SECONDS: Final = 0.002
 """The longest pause after the first conflict. It doubles up to `PAUSE_SECONDS_MAX`, which is short
-because the rivals are few: one batch at each gateway."""
+because the contenders are few: one batch at each gateway."""
 PAUSE_SECONDS_MAX: Final = 0.01
 CROWD: Final = 8
-"""A batch with so many writes takes a turn at its keys if they have rivals."""
+"""A batch with so many writes takes a turn at its keys if they have contenders."""
 CONFLICTS_MAX: Final = 2
 """After so many, a smaller one does, too."""
 
@@ -161,15 +161,15 @@ class ExternalWrites:
     # -- one batch --------------------------------------------------------------------------------
 
     async def _run(self, writes: list[QueuedWrite], keys: list[bytes]) -> None:
-        has_rivals = self._turn_records.has_rivals(keys)
-        is_few = len(writes) < (CROWD if has_rivals else CROWD // 2)
+        has_contenders = self._turn_records.has_contenders(keys)
+        is_few = len(writes) < (CROWD if has_contenders else CROWD // 2)
         if is_few and all(_is_blind(each.write) for each in writes):
             writes = writes[:1]  # alone it needs no read, and cannot lose
-            if not (has_rivals or writes[0].is_doubtful):
+            if not (has_contenders or writes[0].is_doubtful):
                 await self._put(writes[0])
                 return
         if writes := self._in_time(writes):
-            await self._read_and_commit(writes, keys, has_rivals)
+            await self._read_and_commit(writes, keys, has_contenders)
 
     async def _put(self, queued: QueuedWrite) -> None:
         """What `_read_and_commit` would do, in a third of the time. Most writes are such puts."""
@@ -187,27 +187,27 @@ class ExternalWrites:
             self._end(queued, Written((Changed(revision),)))
 
     async def _read_and_commit(
-        self, writes: Sequence[QueuedWrite], keys: Sequence[bytes], has_rivals: bool
+        self, writes: Sequence[QueuedWrite], keys: Sequence[bytes], has_contenders: bool
     ) -> None:
         turn_records, is_late = self._turn_records, partial(_are_late, writes)
         needs_turn = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
-        if has_rivals:
+        if has_contenders:
             await turn_records.give_way(keys, is_late)
         else:
             turn_records.look_out(keys, is_late)
-        if has_turn_record := has_rivals and needs_turn:
+        if has_turn_record := has_contenders and needs_turn:
             await turn_records.write(keys, is_late)
-        spare, entries = await self._prepare(self._in_time(writes), has_rivals)
+        spare, entries = await self._prepare(self._in_time(writes), has_contenders)
         writes = self._in_time(writes)
         if writes and not await self._commit(writes, entries, spare, has_turn_record):
-            turn_records.note_rivals(keys)
+            turn_records.note_contenders(keys)
             for each in writes:
                 each.conflicts, each.is_doubtful = each.conflicts + 1, True
             longest = backoff(writes[0].conflicts - 1, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             await deferLater(self._reactor, longest * self._random())
 
     async def _prepare(
-        self, writes: Sequence[QueuedWrite], has_rivals: bool
+        self, writes: Sequence[QueuedWrite], has_contenders: bool
     ) -> tuple[range, Entries]:
         """The spare revisions for *writes*, and their entries."""
         count = room_wanted(each.write for each in writes) if len(writes) > 1 else 0
@@ -218,7 +218,7 @@ class ExternalWrites:
             return await self._advance(count) if count else range(0), entries
         if not count:
             return range(0), await self._read(writes)
-        if has_rivals:  # the shorter the time between read and commit, the better its chance
+        if has_contenders:  # the shorter the time between read and commit, the better its chance
             return await self._advance(count), await self._read(self._in_time(writes))
         advancing = Deferred.fromCoroutine(self._advance(count))
         entries = await self._read(writes)
@@ -271,7 +271,7 @@ class ExternalWrites:
             return False
         merged = MergedWrites(entries, spare, now_ms)
         count = sum(1 for _ in takewhile(merged.add, (each.write for each in writes)))
-        self._turn_records.note_rivals(merged.overtaken)
+        self._turn_records.note_contenders(merged.overtaken)
         writes, answers = writes[:count], merged.answers()
         transaction = _transaction(writes, answers, entries)
         if has_turn_record:

@@ -254,8 +254,8 @@ class TurnRecordTests(HotKeyCase):
         def now_ms():
             return int(self.gateways.network.clock.now * 1000) + ahead_ms
 
-        rival = TurnRecords(self.host, GroupedEngine(self.dictionary), now_ms, 0.999)
-        self.gateways.run(rival.write([b"hot"], never))
+        contender = TurnRecords(self.host, GroupedEngine(self.dictionary), now_ms, 0.999)
+        self.gateways.run(contender.write([b"hot"], never))
 
     def longest(self, key):
         seconds = []

@@ -282,10 +282,10 @@ class Teller:
         await deferLater(self._client._kv.reactor, lock.ttl_seconds - ahead_seconds)
         keys = self._some([*bank.registers, bank.accounts[-1]], 1, 2)
         if self._random.random() < 0.3:
-            rival = self._change_lock(bank, keys[0])
+            contender = self._change_lock(bank, keys[0])
         else:
-            rival = self._look_at_lock(bank, keys[0], ahead_seconds)
-        await together(*(self._write_held(bank, key, lock) for key in keys), rival)
+            contender = self._look_at_lock(bank, keys[0], ahead_seconds)
+        await together(*(self._write_held(bank, key, lock) for key in keys), contender)
 
     async def _write_held(self, bank: Bank, key: bytes, lock: Record) -> None:
         kinds = "put", "put", "delete", "batch", "transaction", "update_many", "update"

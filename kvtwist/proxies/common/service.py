@@ -29,12 +29,12 @@ class ProxyService(Service):
     """Serves *connections* at *address*, and closes *client* when it stops.
 
     :param http: the address for health and metrics, if any.
-    :cvar rival: the program that may have the port already.
+    :cvar competing_server: the program that may have the port already.
     :ivar durations: of requests.
     :ivar cert: follows the file of ``--cert``, for the metrics.
     """
 
-    rival: ClassVar[str]
+    competing_server: ClassVar[str]
 
     def __init__(
         self,
@@ -63,7 +63,9 @@ class ProxyService(Service):
 
     def privilegedStartService(self) -> None:
         """:raises ConfigurationError: when a port cannot be opened."""
-        self._port = listen(self.reactor, self._address, self.connections, "--addr", self.rival)
+        self._port = listen(
+            self.reactor, self._address, self.connections, "--addr", self.competing_server
+        )
         if self._http is not None:
             self._http.listen()
 

@@ -34,7 +34,7 @@ _log = Logger(namespace="kvtwist.http")
 class Server(ProxyService):
     """Serves *api*, which uses *client*. It is the `kvtwist.proxies.http.connection.Owner`."""
 
-    rival = "Consul"
+    competing_server = "Consul"
 
     def __init__(
         self,

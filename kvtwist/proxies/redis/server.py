@@ -39,7 +39,7 @@ class Proxy(ProxyService):
     :param lua: by default a `LuaProcess`.
     """
 
-    rival = "Redis"
+    competing_server = "Redis"
 
     def __init__(
         self,

@@ -240,10 +240,10 @@ class Store:
             self._free_bytes += held_bytes
 
     async def _follow(self, conflict: ConditionsFailed, took_seconds: float) -> _Records:
-        """Wait a little for the rival's next write, which is on its way if the key is hot.
+        """Wait a little for the contender's next write, which is on its way if the key is hot.
 
         A read would mostly miss that write, and lose again. This way the record arrives while the
-        rival has yet to read it.
+        contender has yet to read it.
         """
         key, version, _ = conflict.failures[0]
         seconds = min((1 + self._random()) * took_seconds, RESERVE_PART * self._timeout_seconds / 2)

@@ -1,8 +1,9 @@
 """The rows of the table: each public call that needs the cluster.
 
 A row prepares, awaits ``t.fault()``, makes its call, and asserts the result. ``t.kv`` is a client
-of its own, so no other call corrects its guesses. ``t.other`` prepares the data, and plays rivals.
-The faulty node leads ``t.key``, whose value is ``1``. ``t.keys`` are in all healthy partitions.
+of its own, so no other call corrects its guesses. ``t.other`` prepares the data, and plays
+contenders. The faulty node leads ``t.key``, whose value is ``1``. ``t.keys`` are in all healthy
+partitions.
 """
 
 from twisted.internet.defer import Deferred
@@ -216,9 +217,9 @@ def acquisition(method, make):
             assert await t.kv.count(t.free)
 
     async def handed_over(t):
-        rival, own = make(t.other, t.free), make(t.kv, t.free)
-        await rival.take()
-        assert await ends_after(t, own.take(), rival.give_back)
+        contender, own = make(t.other, t.free), make(t.kv, t.free)
+        await contender.take()
+        assert await ends_after(t, own.take(), contender.give_back)
         await own.give_back()
 
     for function in (taken, handed_over):

@@ -85,7 +85,7 @@ class RoundTests(RoundCase):
         self.assertEqual([*map(type, self.entries)].count(Commit), 3)
 
     @simulated
-    async def test_rivals_in_other_clients(self):
+    async def test_contenders_in_other_clients(self):
         numbers = await gatherResults([self.count(kv) for kv in (self.kv, self.other) * 100])
         self.assertEqual(sorted(numbers), [*range(1, 201)])
 

@@ -143,7 +143,7 @@ class OutageTests(OnceCase):
         await self.assert_done(fenced="")
 
     @simulated
-    async def test_a_stall_loses_nothing_without_a_rival(self):
+    async def test_a_stall_loses_nothing_without_a_contender(self):
         await self.jobs.put("a")
         async with self.jobs.take(ttl_seconds=2, on_lost=self.fail) as job:
             await self.sleep(0)

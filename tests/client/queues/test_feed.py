@@ -65,7 +65,7 @@ class FeedTests(QueueCase):
             await self.sleep(10)
             self.assertEqual(sorted(x for each in workers for x in each.seen), sorted(values))
             self.assertEqual(max(each.peak for each in workers), limit)
-            # Rivals lose claims, and a burst of finished jobs outruns the scans.
+            # Contenders lose claims, and a burst of finished jobs outruns the scans.
             entries_max = count * (1.25 if clients * limit <= 8 else 1.5)
             self.assertLessEqual(self.log_entries() - before, entries_max, (clients, limit))
             for each in workers:

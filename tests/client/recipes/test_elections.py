@@ -130,7 +130,7 @@ class SemaphoreTests(RecipeCase):
 
     @simulated
     async def test_without_waiting(self):
-        """Rivals are no reason to fail while permits are free."""
+        """Contenders are no reason to fail while permits are free."""
         taking = [self.kv.semaphore("s", 8, wait_seconds=0).take() for _ in range(9)]
         results = await DeferredList(taking, consumeErrors=True)
         self.assertEqual([each.type for is_held, each in results if not is_held], [LockTaken])

@@ -360,16 +360,16 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
                 self.assertEqual(await anext(values), b"a")
                 await gatherResults([leader.set_value("b"), one.put("plan", "", held=leader)])
                 self.assertEqual(await anext(values), b"b")
-                rivals = [two.election("leader").lead(wait_seconds=20)]
-                rivals += [two.semaphore("permits", 1, wait_seconds=20)]
-                waiting, token = [each.take() for each in rivals], leader.token
+                contenders = [two.election("leader").lead(wait_seconds=20)]
+                contenders += [two.semaphore("permits", 1, wait_seconds=20)]
+                waiting, token = [each.take() for each in contenders], leader.token
                 await two.delete("live/service")
                 await two.wait("live/service", 0, timeout_seconds=20)
                 self.assertEqual(await two.count("live/"), 2)
                 self.assertEqual([each.called for each in waiting], [False, False])
             successor, _ = await gatherResults(waiting)
             self.assertGreater(successor.token, token)
-            await gatherResults([each.give_back() for each in rivals])
+            await gatherResults([each.give_back() for each in contenders])
             self.assertEqual(await two.count("live/"), 0)
 
         self.run_test(test)

@@ -78,7 +78,7 @@ class SharedKeyTests(JobsTestCase):
 class CounterTests(JobsTestCase):
     """Another client writes ``k`` between the proxy's read and its write."""
 
-    def race(self, rival, *commands):
+    def race(self, contender, *commands):
         self.cluster.advance((0.5 - self.now()) % 1)
         self.ask("SET k 5")
         commit = Store._commit
@@ -86,8 +86,8 @@ class CounterTests(JobsTestCase):
         async def late(*arguments):
             patch.restore()
             await (
-                self.kv.put("redis:0:k", rival, ttl_seconds=99)
-                if rival
+                self.kv.put("redis:0:k", contender, ttl_seconds=99)
+                if contender
                 else self.kv.delete("redis:0:k")
             )
             await commit(*arguments)
@@ -98,7 +98,7 @@ class CounterTests(JobsTestCase):
 
     def test_replies_follow_from_what_the_write_found(self):
         most, overflow = 2**63 - 1, "-ERR increment"
-        for rival, commands, replies, value in (
+        for contender, commands, replies, value in (
             (None, ["DECR k", "DECRBY k 2"], ["-1", "-3"], b"-3"),
             ("70", ["INCR k", "GET k"], ["71", "b'71'"], b"71"),
             ("70", ["INCR k", "INCRBY k x"], ["71", "-ERR value is "], b"71"),
@@ -107,7 +107,7 @@ class CounterTests(JobsTestCase):
             (f"{most}", ["INCR k", "DECRBY k 9"], [overflow, f"{most}"[:14]], b"%d" % (most - 9)),
             ("70", ["INCR k", "INCRBY k 2"], ["71", "73"], b"73"),
         ):
-            self.assertEqual(self.race(rival, "MULTI", *commands), replies)
+            self.assertEqual(self.race(contender, "MULTI", *commands), replies)
             self.assertEqual(self.ask("MGET k j"), [value, b"x"])
         self.assertGreater(self.ask("TTL k"), 0)
 

@@ -169,14 +169,16 @@ def stops_end(notes: Notes, plan: Plan) -> Iterator[str]:
         yield f"at {now:.3f}, {what} of {program} has taken more than {seconds} s"
 
 
-def only_rivals_take_jobs(notes: Notes, plan: Plan) -> Iterator[str]:
+def only_contenders_take_jobs(notes: Notes, plan: Plan) -> Iterator[str]:
     """``done``, ``retry`` and ``release`` succeed unless the job was claimed since."""
     attempts = {each.name: each for each in _attempts(notes)}
     for now, claim, text in notes["job lost"]:
         own = attempts[claim]
-        rivals = [each for each in attempts.values() if each.job_id == own.job_id and each != own]
+        contenders = [
+            each for each in attempts.values() if each.job_id == own.job_id and each != own
+        ]
         is_given_up = notes.times("leaving").get(claim, inf) < now and "given back" in text
-        if not is_given_up and not any(own.claimed < each.claimed < now for each in rivals):
+        if not is_given_up and not any(own.claimed < each.claimed < now for each in contenders):
             yield f"{claim} at {now:.3f}: {text}"
 
 
@@ -215,5 +217,5 @@ JOB_INVARIANTS = (
     one_job_for_each_id,
     effects_happen_once,
     only_own_faults_bury,
-    only_rivals_take_jobs,
+    only_contenders_take_jobs,
 )

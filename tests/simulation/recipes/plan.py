@@ -16,7 +16,7 @@ RECIPES = ("keys", "election", "semaphore", "queue")
 
 
 class Plan(NamedTuple):
-    """:ivar working: so many programs have workers. Rivals hide a lost wake-up.
+    """:ivar working: so many programs have workers. Contenders hide a lost wake-up.
     :ivar workers: the ``take`` loops of such a program, for each queue.
     :ivar concurrency: of its ``work`` for each queue, if it is not 0.
     :ivar stages: with 2, some jobs enqueue another in a second queue.

@@ -34,7 +34,7 @@ FOUND_BY = {
     "done_is_not_fenced": ("effects_happen_once", "queue"),
     "enqueue_comes_later": ("effects_happen_once", "queue"),
     "id_is_not_checked": ("one_job_for_each_id", "queue"),
-    "fence_is_the_claim": ("only_rivals_take_jobs", "queue"),
+    "fence_is_the_claim": ("only_contenders_take_jobs", "queue"),
     "neighbours_crash_counts": ("only_own_faults_bury", "queue"),
     "stop_counts": ("only_own_faults_bury", "queue"),
     "interruption_is_free": ("runs_are_bounded", "queue"),

@@ -225,7 +225,8 @@ class _Batch(Batch[_Call]):
 
     async def back_off(self, conflict: VersionMismatch, took_seconds: float) -> None:
         """Each attempt that fails delays the one that wins. So the pause is a multiple of the time
-        that an attempt takes, which grows with the number of rivals and the latency of the disks.
+        that an attempt takes, which grows with the number of contenders and the latency of the
+        disks.
         """
         now = self.moved_at = self.group.seconds()
         for each in self.calls:

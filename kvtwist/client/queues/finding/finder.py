@@ -1,7 +1,7 @@
 """Finds jobs that are probably free, for all workers of one client. Only a claim decides.
 
 1. **Workers spread out.** A scan yields a run of free jobs. After a lost claim, the next run begins
-   at a random multiple of `SCAN_RANGE_JOBS` behind the head. Without rivals the order is FIFO.
+   at a random multiple of `SCAN_RANGE_JOBS` behind the head. Without contenders the order is FIFO.
 2. **A scan goes on from the first job that was free.** Finished jobs leave tombstones before that.
    Only now and then does one begin at the head, to find jobs that have come back.
 3. **Idle clients take turns**: the node tells one of them of a change. To ask for the next turn is
@@ -54,7 +54,8 @@ HEAD_FACTOR: Final = 200
 AUDIT_SECONDS: Final = 60.0
 """Once or twice so long after it has relied on other clients, an idle one scans from the head."""
 LOOK_BACK_SECONDS: Final = 1.0
-"""Without rivals a scan begins so much earlier: a put in a transaction shows after its answer."""
+"""Without contenders a scan begins so much earlier: a put in a transaction shows after its
+answer."""
 PATIENT_SECONDS: Final = 0.5
 """Whoever has waited for so long has heard of such a put. Others scan before they give up."""
 TURN_SECONDS: Final = 30.0
