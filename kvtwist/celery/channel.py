@@ -264,7 +264,7 @@ class Channel(virtual.Channel):
         except Exception as error:  # such as a missing header, which would stop each worker in turn
             if self._unacknowledged.pop(message.delivery_tag, None) is None:
                 raise
-            self._jobs.bury(attempt, error)
+            self._jobs.dead_letter(attempt, error)
         return True
 
     def _open_job(self, attempt: Attempt, no_ack: bool) -> envelopes.Message | None:
@@ -273,7 +273,7 @@ class Channel(virtual.Channel):
         try:
             message = envelopes.decode(attempt.value, self, tag, attempt.note.attempt > 1)
         except ValueError as error:
-            self._jobs.bury(attempt, str(error))
+            self._jobs.dead_letter(attempt, str(error))
             return None
         if no_ack:
             self._jobs.done(attempt)
@@ -291,7 +291,7 @@ class Channel(virtual.Channel):
                 if message.fault is None:
                     self._jobs.done(attempt)
                 else:
-                    self._jobs.bury(attempt, message.fault)
+                    self._jobs.dead_letter(attempt, message.fault)
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         if held := self._unacknowledged.pop(delivery_tag, None):
@@ -299,7 +299,9 @@ class Channel(virtual.Channel):
             if requeue:
                 self._jobs.retry(attempt)
             else:
-                self._jobs.bury(attempt, message.fault or "rejected: the worker's log says why")
+                self._jobs.dead_letter(
+                    attempt, message.fault or "rejected: the worker's log says why"
+                )
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in [*self._unacknowledged]:

@@ -107,9 +107,9 @@ class Jobs:
     def retry(self, attempt: Attempt) -> None:
         self._soon(self._feed.retry, attempt)
 
-    def bury(self, attempt: Attempt, cause: BaseException | str) -> None:
+    def dead_letter(self, attempt: Attempt, cause: BaseException | str) -> None:
         log.error("%s becomes a dead letter: %s", attempt.source.name_job(attempt.place), cause)
-        self._soon(self._feed.bury, attempt, cause)
+        self._soon(self._feed.dead_letter, attempt, cause)
 
     def close(self) -> None:
         """Put back what is not acknowledged. All consumers must be cancelled."""

@@ -37,7 +37,7 @@ class QueueCommandCase(DurableCase):
         self.assertEqual(seen, code)
         return [json.loads(line, parse_constant=self.fail) for line in out.splitlines()]
 
-    def bury(self, job_id, value="v", error="no"):
+    def dead_letter(self, job_id, value="v", error="no"):
         async def fail():
             await self.jobs.put(value, id=job_id)
             with contextlib.suppress(ValueError):
@@ -48,7 +48,7 @@ class QueueCommandCase(DurableCase):
 
     def fill(self):
         """Each job is called as its state."""
-        self.bury("dead")
+        self.dead_letter("dead")
         self.result(self.jobs.put("v", id="running"))
         self.result(self.jobs.take().take())
         self.result(self.jobs.put("v", id="delayed", delay_seconds=100))

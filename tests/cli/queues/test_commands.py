@@ -147,7 +147,7 @@ class CommandTests(QueueCommandCase):
 
     def test_cancel_dead_letters_spares_retried_jobs(self):
         for job_id in ("old", "dies again", "retried"):
-            self.bury(job_id)
+            self.dead_letter(job_id)
         value_sizes = repair._value_sizes
 
         async def after_the_listing(*arguments):
@@ -164,7 +164,7 @@ class CommandTests(QueueCommandCase):
         self.assertEqual(self.ids(), ["retried", "dies again"])
 
     def test_reverse(self):
-        self.bury("first")
+        self.dead_letter("first")
         self.fill()
         forwards = self.objects("show", "q")
         for keys in (1, 2, 3, 1000):
@@ -241,7 +241,7 @@ class CommandTests(QueueCommandCase):
         )
 
     def test_retry_and_cancel(self):
-        self.bury("other")
+        self.dead_letter("other")
         self.fill()
         self.assertEqual(self.kvcli("retry", "q", "dead"), (0, "", ""))
         self.assertEqual(
@@ -264,8 +264,8 @@ class CommandTests(QueueCommandCase):
                 raise Unavailable("no leader")
             moves.append(await move(*arguments))
 
-        self.bury("a")
-        self.bury("b")
+        self.dead_letter("a")
+        self.dead_letter("b")
         moves, move = [], repair._move
         self.patch(repair, "AT_ONCE", 1)
         self.patch(repair, "_move", move_once)
@@ -273,7 +273,7 @@ class CommandTests(QueueCommandCase):
         self.refuses(3, "no leader", "retry", "q", "--all")
 
     def test_mistakes(self):
-        self.bury("dead")
+        self.dead_letter("dead")
         before = self.versions()
         for command in ("show", "retry", "cancel"):
             self.refuses(1, "has no job 'x'", command, "q", "x")
@@ -297,7 +297,7 @@ class CommandTests(QueueCommandCase):
 
     def test_texts_stay_text(self):
         self.jobs = self.client.queue(HOSTILE * 20, attempts_max=1)
-        self.bury(HOSTILE, HOSTILE.encode() + b"\xff" * 999, f"\ud800{HOSTILE * 20}")
+        self.dead_letter(HOSTILE, HOSTILE.encode() + b"\xff" * 999, f"\ud800{HOSTILE * 20}")
         for words, count, is_cut in (
             (("list",), 2, True),
             (("show", HOSTILE * 20), 2, True),
@@ -313,7 +313,7 @@ class CommandTests(QueueCommandCase):
         self.assertIn(f"\\ud800{HOSTILE}", job["error"])
 
     def test_damaged_notes(self):
-        self.bury("x")
+        self.dead_letter("x")
         (key,) = (each for each in self.versions() if each.endswith(b":note"))
         for time in (float("nan"), float("inf"), -1e18, 1e300):
             self.put(key, json.dumps({"put_at": time, "failed_at": time, "worker": "\udc00"}))
@@ -349,12 +349,12 @@ class CommandTests(QueueCommandCase):
             self.assertEqual(job["value"], value)
 
     def test_a_dropped_queue_is_not_listed(self):
-        self.bury("x")
+        self.dead_letter("x")
         self.result(self.client.delete_prefix("q:", helper_keys=True))
         self.assertEqual((self.objects("list"), self.result(self.client.count())), ([], 0))
 
     def test_an_empty_queue_is_listed(self):
-        self.bury("x")
+        self.dead_letter("x")
         self.result(self.jobs.cancel("x"))
         self.assertRegex(self.kvcli("list")[1], r"\nq( +0){4} +-\n")
         self.refuses(0, "no jobs", "show", "q")

@@ -20,7 +20,7 @@ class ServerTests(QueueCommandCase):
         self.patch(server, "QUEUES_PER_SECOND", 0.02)
         self.server = server.QueueDashboard(self.client, b"q", 100)
         self.paths = self.server.paths("s3cret", "/")
-        self.bury("dead")
+        self.dead_letter("dead")
 
     def post(self, path, secret="s3cret", **fields):
         fields = {"address": "71-", "state": "", "id": "dead", **fields}

@@ -19,7 +19,7 @@ class TaskTests(QueueCommandCase):
         for own in ("default", "a:b", "é" * 40):
             name, logged = f"django:{own}", f"{quote(own, safe='')}:nightly:7"
             self.jobs = self.client.queue(name, attempts_max=1)
-            self.bury("nightly:7", task())
+            self.dead_letter("nightly:7", task())
             self.assertEqual(self.objects("show", name, logged)[0]["id"], "nightly:7")
             self.assertTrue(self.objects("retry", name, logged)[0]["retried"])
             self.assertTrue(self.objects("cancel", name, logged)[0]["cancelled"])

@@ -32,7 +32,7 @@ class MetricsTests(QueueCommandCase):
         return self.result(self.exporter.scrape())
 
     def test_figures(self):
-        self.bury("other")
+        self.dead_letter("other")
         self.fill()
         values, labels = read_metrics(self.scrape().body), 'queue="q",prefix=""'
         self.assertEqual(round(values.pop(f"kvtwist_queue_oldest_seconds{{{labels}}}")), 3)
@@ -82,7 +82,7 @@ class MetricsTests(QueueCommandCase):
         self.wait(age())
 
     def test_a_queue_with_jobs_stays_listed(self):
-        self.bury("dead")
+        self.dead_letter("dead")
         self.result(self.client.with_prefix("app:").queue("later").put("", delay_seconds=10**7))
         empty = self.client.queue("empty")
         self.result(empty.cancel(self.result(empty.put(""))))
@@ -146,7 +146,7 @@ class MetricsTests(QueueCommandCase):
 
     def test_counts_are_capped_and_the_age_is_exact(self):
         for number in range(4):
-            self.bury(str(number))
+            self.dead_letter(str(number))
         self.result(gatherResults([self.jobs.put("") for _ in range(60)]))
         for _ in range(5):
             self.result(self.jobs.take().take())

@@ -1,4 +1,4 @@
-"""Only a job's own failures and crashes bury it."""
+"""Only a job's own failures and crashes dead-letter it."""
 
 import contextlib
 
@@ -165,7 +165,7 @@ class OutageTests(OnceCase):
             await job.done()
 
     @simulated
-    async def test_a_worker_that_was_cut_off_finishes_its_buried_job(self):
+    async def test_a_worker_that_was_cut_off_finishes_its_dead_lettered_job(self):
         for end in (lambda job: job.done(Increment("n")), lambda job: job.release()):
             await self.jobs.put("a")
             job = await self.jobs.take(ttl_seconds=2).take()

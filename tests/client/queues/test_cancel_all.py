@@ -171,7 +171,7 @@ class CancelAllTests(QueueCase):
         limit = 18
         self.assertEqual((await cancel_all(self.jobs), await self.unmarked()), (40, {}))
 
-    async def bury_beside_a_limit(self, count, refusal):
+    async def dead_letter_beside_a_limit(self, count, refusal):
         """Make dead letters. Then a batch of over 18 operations gets ``refusal(send)``."""
         await self.fill(count)
         for _ in range(count):
@@ -188,13 +188,17 @@ class CancelAllTests(QueueCase):
     @simulated
     async def test_retry_all_halves_its_batches_too(self):
         errors = [after_no_answer(TooLarge("over the limit"))]
-        await self.bury_beside_a_limit(25, lambda _: fail(errors.pop() if errors else TooLarge("")))
+        await self.dead_letter_beside_a_limit(
+            25, lambda _: fail(errors.pop() if errors else TooLarge(""))
+        )
         self.assertEqual((await self.jobs.retry_all(), await self.jobs.count()), (25, 25))
 
     @simulated
     async def test_retry_all_reports_no_count_that_is_in_doubt(self):
         error = after_no_answer(TooLarge("over the limit"))
-        await self.bury_beside_a_limit(4, lambda send: send().addCallback(lambda _: fail(error)))
+        await self.dead_letter_beside_a_limit(
+            4, lambda send: send().addCallback(lambda _: fail(error))
+        )
         with self.assertRaises(OutcomeUnknown):
             await self.jobs.retry_all()
         self.assertEqual(await self.jobs.count(), 4)

@@ -127,7 +127,7 @@ class FeedTests(QueueCase):
         await self.sleep(1)
         with mock.patch.object(KV, "batch", lambda *_, **__: fail(Forbidden("no"))):
             worker.finish()
-            worker.feed.bury(worker.held[0], "no")
+            worker.feed.dead_letter(worker.held[0], "no")
             await self.sleep(1)
         await self.sleep(45)
         self.assertEqual("".join(lines).count("could not be finished"), 2)
@@ -197,11 +197,11 @@ class FeedTests(QueueCase):
         worker = Framework(self.kv, 4)
         await self.sleep(1)
         worker.feed.remove(worker.supplies[0])
-        retried, released, buried, _ = worker.held
+        retried, released, dead_lettered, _ = worker.held
         worker.feed.retry(retried)
         worker.feed.release(released)
-        worker.feed.bury(buried, "no")
-        worker.feed.done(buried)
+        worker.feed.dead_letter(dead_lettered, "no")
+        worker.feed.done(dead_lettered)
         await worker.close()
         found = {job.value: (job.state, job.attempts) for job in await self.jobs.list()}
         states = ("waiting", 1), ("waiting", 0), ("dead", 1), ("waiting", 1)
@@ -239,7 +239,7 @@ class FeedTests(QueueCase):
         worker = Framework(self.kv, 2)
         await self.sleep(1)
         worker.feed.remove(worker.supplies[0])
-        worker.feed.bury(worker.held[0], "no")
+        worker.feed.dead_letter(worker.held[0], "no")
         await self.sleep(1)
         self.assertEqual(await purge(self.jobs._source), 49)
         self.assertEqual([each.state for each in await self.jobs.list()], ["running", "dead"])

@@ -20,7 +20,7 @@ class InspectionTests(QueueCase):
         for module in (inspection, survey):
             self.patch(module, "PAGE_KEYS", 4)
 
-    async def bury(self, *ids):
+    async def dead_letter(self, *ids):
         for each in ids:
             await self.jobs.put(each, id=each)
             with contextlib.suppress(ValueError):
@@ -28,7 +28,7 @@ class InspectionTests(QueueCase):
                     raise ValueError("no")
 
     async def fill(self):
-        await self.bury("dead")
+        await self.dead_letter("dead")
         await self.jobs.put("running", id="running")
         job = await self.jobs.take().take()
         await self.jobs.put("delayed", id="delayed", delay_seconds=100)
@@ -67,7 +67,7 @@ class InspectionTests(QueueCase):
     @simulated
     async def test_retry_all(self):
         ids = [f"{each:03}" for each in range(60)]
-        await self.bury(*ids)
+        await self.dead_letter(*ids)
         counts = await gatherResults(
             [each.queue("q").retry_all() for each in (self.kv, self.other)]
         )

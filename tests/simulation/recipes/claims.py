@@ -3,7 +3,7 @@
 =================  =======================================================================
 ``claim``          is about to be sent. Its name stands for the attempt in all later notes
 ``not claimed``    another worker was faster
-``leaving``        the job is about to be put back, or buried
+``leaving``        the job is about to be put back, or dead-lettered
 ``stopping``       a stop of ``work`` ends the attempt, also if its handler has just failed
 ``put back``       that has succeeded
 =================  =======================================================================

@@ -110,7 +110,7 @@ def one_job_for_each_id(notes: Notes, plan: Plan) -> Iterator[str]:
             yield f"{tries[job]} puts of {job} have made {orders} jobs"
 
 
-def only_own_faults_bury(notes: Notes, plan: Plan) -> Iterator[str]:
+def only_own_faults_dead_letter(notes: Notes, plan: Plan) -> Iterator[str]:
     attempts, failed, back = _attempts(notes), notes.times("failed"), notes.times("put back")
     limits = {claim: limit or inf for _, claim, _, _, limit in notes["taken"]}
     leaving, done = notes.times("leaving"), {claim for *_, claim in notes["done"]}
@@ -216,6 +216,6 @@ JOB_INVARIANTS = (
     idle_workers_wake,
     one_job_for_each_id,
     effects_happen_once,
-    only_own_faults_bury,
+    only_own_faults_dead_letter,
     only_contenders_take_jobs,
 )

@@ -267,7 +267,7 @@ class Simulation(Scenario):
     def _hear(self, event: Any) -> None:
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
             text = eventAsText(event, includeTimestamp=False)
-            # Faults can use up the attempts of a job. `only_own_faults_bury` judges that.
+            # Faults can use up the attempts of a job. `only_own_faults_dead_letter` judges that.
             if "log_failure" in event or not any(each in text for each in DEAD_LETTERS):
                 self.note("error", "the log", text)
 

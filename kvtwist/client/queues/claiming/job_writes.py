@@ -132,7 +132,7 @@ class JobWrites:
     async def _moving(self, move: Move) -> list[Put | Delete]:
         source, place, seconds = self.source, self.place, move.pause_seconds
         if move.is_dead:
-            return self.layout.bury(place, move.note)
+            return self.layout.dead_letter(place, move.note)
         await source.read_clock(seconds > 0)
         later = source.new_place(id_of(place), seconds)
         return self.layout.move(place, source.layout, later, move.note, seconds)

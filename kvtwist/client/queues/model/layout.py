@@ -215,8 +215,8 @@ class Layout(NamedTuple):
         entering = to.enter(new_place, note, delay_seconds)
         return [*self.leave(place), *entering, *to.hints(new_place, delay_seconds)]
 
-    def bury(self, place: bytes, note: Note) -> list[Put | Delete]:
-        return self.move(place, self.dead, place, note.buried())
+    def dead_letter(self, place: bytes, note: Note) -> list[Put | Delete]:
+        return self.move(place, self.dead, place, note.dead_lettered())
 
 
 def prefix_of(key: bytes) -> bytes:

@@ -80,7 +80,7 @@ class Action(Enum):
     NOTHING = auto()
     REMOVE = auto()
     COUNT = auto()  # put the job back, and count the attempt
-    BURY = auto()  # count the attempt, and make the job a dead letter at once
+    DEAD_LETTER = auto()  # count the attempt, and make the job a dead letter at once
     RECORD = auto()  # put it back, and record an interruption
     COUNT_AS_CRASH = auto()  # put it back, and count the attempt if it ran alone or is strict
     RELEASE = auto()  # put it back as if the attempt had not begun
@@ -95,7 +95,10 @@ _Row: TypeAlias = dict[Event, tuple[State, Action]]
 _ENDINGS: Final[_Row] = {
     Event.RETURN: (State.CLOSING, Action.COUNT),  # rule 1
     Event.FAILURE: (State.CLOSING, Action.COUNT),
-    Event.MISUSE: (State.CLOSING, Action.BURY),  # a retry would only repeat its other effects
+    Event.MISUSE: (
+        State.CLOSING,
+        Action.DEAD_LETTER,
+    ),  # a retry would only repeat its other effects
     Event.INTERRUPT: (State.CLOSING, Action.RECORD),
     Event.STOP: (State.CLOSING, Action.RELEASE),
     Event.LOSS: (State.CLOSING, Action.COUNT_AS_CRASH),
@@ -109,7 +112,7 @@ def _calls(then: State) -> _Row:
         Event.DONE: (then, Action.REMOVE),
         Event.RETRY: (then, Action.COUNT),
         Event.RELEASE: (then, Action.RELEASE),
-        Event.FAIL: (then, Action.BURY),
+        Event.FAIL: (then, Action.DEAD_LETTER),
         Event.WRITTEN: (State.LEFT, Action.NOTHING),
     }
 
@@ -213,7 +216,7 @@ def next_move(
     if action is not Action.RELEASE and not (action is Action.RECORD and note.buried_after):
         note = note.with_error(error, now_seconds)
     match action:
-        case Action.COUNT | Action.BURY:
+        case Action.COUNT | Action.DEAD_LETTER:
             note = note.ended()._replace(counted=note.counted + 1, lost=0)
             seconds = policy.failure_pause_seconds(note, stored_id)
         case Action.RECORD:
@@ -226,8 +229,10 @@ def next_move(
         case _:
             assert action is Action.RELEASE
             note, seconds = note.released(), 0.0
-    is_buried = action is Action.BURY and not note.buried_after  # or it is a dead letter already
-    return Move(note, seconds, is_buried or policy.is_spent(note))
+    is_dead_lettered = (
+        action is Action.DEAD_LETTER and not note.buried_after
+    )  # or it is a dead letter already
+    return Move(note, seconds, is_dead_lettered or policy.is_spent(note))
 
 
 def after_crash(note: Note, attempts: int, policy: Policy, now_seconds: float) -> Note:

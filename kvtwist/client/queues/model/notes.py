@@ -65,7 +65,7 @@ class Note(NamedTuple):
     def with_error(self, error: str, now_seconds: float) -> Note:
         return self._replace(error=error, failed_at=now_seconds, traceback="")
 
-    def buried(self) -> Note:
+    def dead_lettered(self) -> Note:
         return self.afresh()._replace(buried_after=self.attempt, traceback=self.traceback)
 
     def afresh(self) -> Note:

@@ -117,7 +117,7 @@ class Feed:
         if self._let_go(attempt, Event.STOP):
             self._end(attempt, attempt.end(Event.STOP))
 
-    def bury(self, attempt: Attempt, cause: BaseException | str) -> None:
+    def dead_letter(self, attempt: Attempt, cause: BaseException | str) -> None:
         """Make the job a dead letter."""
         if self._let_go(attempt, Event.FAILURE):
             self._end(attempt, attempt.fail(cause, inf))

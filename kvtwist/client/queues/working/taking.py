@@ -150,8 +150,8 @@ async def try_job(
         if running.is_isolating(kv):
             return None
         if source.policy_of(note).is_spent(note):  # its last worker has died
-            burying = source.layout.bury(entry.place, note)
-            await kv.batch(*burying, when=_unchanged(source, entry))
+            dead_lettering = source.layout.dead_letter(entry.place, note)
+            await kv.batch(*dead_lettering, when=_unchanged(source, entry))
             reason = note.error or "its attempts are used up"
             kv.links.log.error(source.name_job(entry.place), f"becomes a dead letter: {reason}")
         else:
