@@ -271,7 +271,7 @@ class Channel(virtual.Channel):
         """``None`` if the job is no message."""
         tag = next(self._tags)
         try:
-            message = envelopes.decode(attempt.value, self, tag, attempt.note.attempt > 1)
+            message = envelopes.decode(attempt.value, self, tag, attempt.metadata.attempt > 1)
         except ValueError as error:
             self._jobs.dead_letter(attempt, str(error))
             return None

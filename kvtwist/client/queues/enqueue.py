@@ -36,7 +36,7 @@ from kvtwist.client.queues.model.failures import type_name
 from kvtwist.client.queues.model.layout import (
     HINT_SECONDS,
     JOB,
-    NOTE,
+    METADATA,
     TIMED,
     Layout,
     due_seconds,
@@ -44,7 +44,7 @@ from kvtwist.client.queues.model.layout import (
     place_of,
     shown,
 )
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.spans import JobSpan, JobTracer, begin_span
 from kvtwist.client.queues.source import Source, known_queue
 from kvtwist.client.recipes.held import HeldLock, check_held, fenced
@@ -74,24 +74,24 @@ class _NewJob:
     def puts(self, with_trace: bool) -> list[Put]:
         source, seconds = self.source, self.delay_seconds
         due_at = 0.0 if self.wanted._due_seconds is None else due_seconds(self.place)
-        note = Note(put_at=source.seconds(), due_at=due_at) if seconds else None
-        trace_note = []
+        metadata = JobMetadata(put_at=source.seconds(), due_at=due_at) if seconds else None
+        trace_metadata = []
         if with_trace and self.span is not None and self.span.context[0]:
             parent, state = self.span.context
-            traced = (note or Note(put_at=source.seconds()))._replace(
+            traced = (metadata or JobMetadata(put_at=source.seconds()))._replace(
                 traceparent=parent, tracestate=state
             )
-            if note is None:  # it has only the trace, so it expires as a hint does
-                trace_note = [
-                    Put(source.layout.key(self.place, NOTE), traced.encoded(), HINT_SECONDS)
+            if metadata is None:  # it has only the trace, so it expires as a hint does
+                trace_metadata = [
+                    Put(source.layout.key(self.place, METADATA), traced.encoded(), HINT_SECONDS)
                 ]
             else:
-                note = traced
-        job, *others = source.layout.enter(self.place, note, seconds)
+                metadata = traced
+        job, *others = source.layout.enter(self.place, metadata, seconds)
         if self.wanted._is_once or self.put_digest:
-            said = Note(is_once=self.wanted._is_once, put_digest=self.put_digest)
+            said = JobMetadata(is_once=self.wanted._is_once, put_digest=self.put_digest)
             job = Put(job.key, said.encoded())
-        return _whole([Put(self.data, self.wanted.value), job, *others, *trace_note])
+        return _whole([Put(self.data, self.wanted.value), job, *others, *trace_metadata])
 
     def hints(self) -> list[Put]:
         return _whole(self.source.layout.hints(self.place, self.delay_seconds))

@@ -259,24 +259,24 @@ async def _described(source: Source, jobs: list[Found]) -> list[JobInfo]:
 
 
 def _info(source: Source, found: Found, value: bytes) -> JobInfo:
-    entry, note = found.entry, found.entry.read_note()
+    entry, metadata = found.entry, found.entry.read_metadata()
     if entry.claim is not None and entry.is_claimed:
-        note = note._replace(worker=entry.claim.value.decode(errors="replace"))
+        metadata = metadata._replace(worker=entry.claim.value.decode(errors="replace"))
     else:
-        note = after_crash(note, entry.attempts, source.policy, 0.0)
+        metadata = after_crash(metadata, entry.attempts, source.policy, 0.0)
     info = JobInfo(
         shown(id_of(entry.place)),
         state_of(source, found),
         value,
-        note.buried_after or entry.attempts,
-        _text(note.error),
-        _text(note.worker),
-        _time(note.put_at),
+        metadata.buried_after or entry.attempts,
+        _text(metadata.error),
+        _text(metadata.worker),
+        _time(metadata.put_at),
         round(due_seconds(entry.place), 3),
-        _time(note.started_at),
-        _time(note.failed_at),
+        _time(metadata.started_at),
+        _time(metadata.failed_at),
     )
-    info.traceback = _text(note.traceback)
+    info.traceback = _text(metadata.traceback)
     return info
 
 
@@ -286,5 +286,5 @@ def _text(text: str) -> str | None:
 
 
 def _time(seconds: float) -> float | None:
-    """A damaged note may have any number, also NaN."""
+    """Damaged metadata may have any number, also NaN."""
     return seconds if 0 < seconds < YEAR_10000_SECONDS else None

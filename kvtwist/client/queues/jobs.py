@@ -45,7 +45,7 @@ class ClaimedJob(HeldLock):
         super().__init__(attempt.claim)
         self.id = attempt.id
         self.value = attempt.value
-        self.attempt = attempt.note.attempt
+        self.attempt = attempt.metadata.attempt
         self._attempt = attempt
 
     @cached_property

@@ -85,7 +85,7 @@ async def _is_repeated(source: Source, job: Enqueue, digest: str, value: bytes |
         holder = "a job with another value"
     elif found is None:
         holder, advice = "a job that cannot be found", "Try again, or cancel that job"
-    elif found.entry.read_note().put_digest != digest:
+    elif found.entry.read_metadata().put_digest != digest:
         holder = "a job that was put with other operations"
     else:
         return True

@@ -22,7 +22,7 @@ from kvtwist.client.queues.model.layout import (
     place_of,
     shown,
 )
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.policy import Policy
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.text import quoted
@@ -68,9 +68,10 @@ class Source(NamedTuple):
     def whole(self) -> Layout:
         return self.layout._replace(prefix=self.kv.prefix + self.layout.prefix)
 
-    def policy_of(self, note: Note) -> Policy:
-        """The policy for the job with this *note*. The dead letters have no limit on attempts."""
-        if note.is_once and self.layout != self.layout.dead:
+    def policy_of(self, metadata: JobMetadata) -> Policy:
+        """The policy for the job with this *metadata*. The dead letters have no limit on
+        attempts."""
+        if metadata.is_once and self.layout != self.layout.dead:
             return self.policy._replace(attempts_max=1, strict_attempts=True)
         return self.policy
 

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final, TypeVar
 
 from kvtwist.client.queues.inspection import JobInfo
-from kvtwist.client.queues.model.notes import LOST
+from kvtwist.client.queues.model.metadata import LOST
 from kvtwist.django.tasks.framework import stored_error_path
 from kvtwist.errors import JobFailed, LockLost
 
@@ -69,7 +69,7 @@ class History:
         del self.runs[:-RUNS_MAX]
 
     def settle(self, job: JobInfo) -> None:
-        """Complete the last attempt from the job's note, if it could not record its own end."""
+        """Complete the last attempt from the job's metadata, if it could not record its own end."""
         if not self.runs and job.state == "dead":  # it was never stored, or has expired
             self.add(Run(job.worker or "", job.started_at))
         if not self.runs or self.runs[-1].error_class:

@@ -148,7 +148,7 @@ class Child:
         with suppress(LockLost):  # the worker has given the job up meanwhile
             if error is not None:
                 subject = (
-                    f"{attempt.source.name_job(attempt.place)}, attempt {attempt.note.attempt},"
+                    f"{attempt.source.name_job(attempt.place)}, attempt {attempt.metadata.attempt},"
                 )
                 if self._worker.is_killed:
                     stack = stacks.of_error(error.__cause__ or error)

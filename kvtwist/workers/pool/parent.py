@@ -214,7 +214,7 @@ class _Child(asyncio.Protocol):
     def start(self, attempt: Attempt) -> Running:
         self.jobs += 1
         self.attempt, self._result, claim = attempt, Deferred(), attempt.claim
-        job = self.jobs, attempt.place, attempt.note.attempt, attempt.value, attempt.first_put
+        job = self.jobs, attempt.place, attempt.metadata.attempt, attempt.value, attempt.first_put
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
         return Running(self._result, self.kill, stack=self._stack_at_kill, is_child=True)

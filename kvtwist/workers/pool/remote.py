@@ -23,7 +23,7 @@ from kvtwist.client.queues.claiming.claims import send_fenced, why_overtaken
 from kvtwist.client.queues.model import failures
 from kvtwist.client.queues.model.layout import id_of, shown
 from kvtwist.client.queues.model.lifecycle import Event
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.spans import JobTracer
 from kvtwist.client.queues.source import Source
 from kvtwist.errors import ConditionsFailed, LockLost, Unavailable
@@ -132,7 +132,7 @@ class RemoteAttempt:
         tracer = source.kv.links.on_call
         self.span = tracer._remote_span(trace) if trace and isinstance(tracer, JobTracer) else None
         self.source, self.kv, self.claim = source, source.kv, self
-        self.id, self.note = shown(id_of(self.place)), Note(attempt)
+        self.id, self.metadata = shown(id_of(self.place)), JobMetadata(attempt)
         self._worker, self._loop = worker, loop
         self._end_seconds: float = end
         self._ask_at_seconds = seconds() + CHECK_SECONDS

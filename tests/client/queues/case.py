@@ -5,7 +5,7 @@ from contextlib import suppress
 from twisted.internet.defer import gatherResults
 
 from kvtwist.client.queues.finding.survey import Survey
-from kvtwist.client.queues.model.notes import read_note
+from kvtwist.client.queues.model.metadata import read_metadata
 from kvtwist.errors import QueueEmpty
 from tests.client.recipes.case import RecipeCase
 
@@ -28,9 +28,9 @@ class QueueCase(RecipeCase):
         found = (await self.contents()).items()
         return {k: v for k, v in found if v != "cancelled" and "}:cancelled:" not in k}
 
-    async def notes(self):
+    async def stored_metadata(self):
         contents = await self.contents()
-        return [read_note(contents[key].encode()) for key in contents if key.endswith(":note")]
+        return [read_metadata(contents[key].encode()) for key in contents if key.endswith(":note")]
 
     def stop(self, *working):
         for each in working:

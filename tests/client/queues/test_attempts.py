@@ -5,7 +5,7 @@ import contextlib
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 
 from kvtwist.client import Increment
-from kvtwist.client.queues.model.notes import LOST
+from kvtwist.client.queues.model.metadata import LOST
 from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.worker import checked_options, local_worker
 from kvtwist.errors import DiskFull, JobFailed, LockLost, OutcomeUnknown, Unavailable
@@ -79,10 +79,14 @@ class StopTests(OnceCase):
                 began = self.now
                 await self.sleep(2)
                 raise ConnectionError("no mail\x1b \ud800" + "x" * 5000)
-        (note,) = await self.notes()
-        self.assertRegex(note.error, r"^ConnectionError: no mail\x1b .*x\.\.\. \(at .*\.py:\d+\)$")
-        self.assertEqual((note.buried_after, len(note.worker.split())), (1, 3))
-        self.assertEqual([round(e - began) for e in (note.started_at, note.failed_at)], [0, 2])
+        (metadata,) = await self.stored_metadata()
+        self.assertRegex(
+            metadata.error, r"^ConnectionError: no mail\x1b .*x\.\.\. \(at .*\.py:\d+\)$"
+        )
+        self.assertEqual((metadata.buried_after, len(metadata.worker.split())), (1, 3))
+        self.assertEqual(
+            [round(e - began) for e in (metadata.started_at, metadata.failed_at)], [0, 2]
+        )
 
     @simulated
     async def test_backoff(self):
@@ -187,7 +191,7 @@ class OutageTests(OnceCase):
                 await self.sleep(0.0001)
             with self.cut_off(self.kv, one_way=True):
                 await self.sleep(7)
-                self.assertEqual([each.attempt for each in await self.notes()], [1])
+                self.assertEqual([each.attempt for each in await self.stored_metadata()], [1])
             self.assertEqual((await waiting).attempt, 1)
             await taking.finish()
         await self.assert_done()
@@ -220,7 +224,7 @@ class CrashTests(QueueCase):
             for value in ("a", "b", "c", "poison", "d", "e", "f", "g"):
                 await self.jobs.put(value)
             self.assertEqual(await self.crashes(run), crashes)
-            self.assertEqual([each.error for each in await self.notes()], [LOST])
+            self.assertEqual([each.error for each in await self.stored_metadata()], [LOST])
             self.assertEqual(await self.drain(self.jobs.dead_letters), [b"poison"])
             self.assertEqual(await self.contents(), {"n": "7"})
             await self.kv.delete("n")
@@ -282,7 +286,7 @@ class CrashTests(QueueCase):
 
     @simulated
     async def test_a_neighbour_that_begins_during_done(self):
-        """It cannot wait for a change of the first job's note, which that ``done`` may lock."""
+        """It cannot wait for a change of the first job's metadata, which that ``done`` may lock."""
         client = self.new_client()
         first, second = (client.queue(name).take(ttl_seconds=1).take() for name in ("q", "other"))
         second.addCallback(lambda _: self.kill(client))

@@ -100,7 +100,7 @@ class BacklogTests(QueueCase):
         await self.fill(5)
         self.jobs.work(lambda job: job.value == b"3" and Deferred())
         await self.sleep(1)
-        self.assertEqual([each.is_alone for each in await self.notes()], [False])
+        self.assertEqual([each.is_alone for each in await self.stored_metadata()], [False])
 
     @simulated
     async def test_until_empty_runs_what_handlers_put_but_no_delayed_job(self):

@@ -75,7 +75,7 @@ class DueTests(ClockCase):
         self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
 
     @simulated
-    async def test_the_delay_of_a_job_without_a_note_is_its_ttl(self):
+    async def test_the_delay_of_a_job_without_metadata_is_its_ttl(self):
         """Its producer's clock was behind, and its place happens to look timed."""
         began, place = self.now, place_of(TIMED, b"01")
         await self.kv.put(LAYOUT.key(place, b"claim"), "", ttl_seconds=5)

@@ -6,15 +6,15 @@ from math import inf, nan
 from kvtwist import aio, blocking
 from kvtwist.client.operations import TTL_SECONDS_MAX
 from kvtwist.client.queues.model.lifecycle import Action, Event, next_move
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.policy import Policy
 from tests.client.queues.case import QueueCase
 from tests.client.recipes.case import simulated
 
 
 def pause(policy, job=0, attempt=1, action=Action.COUNT, now_seconds=0.0):
-    note = Note(attempt=attempt, counted=attempt - 1, interrupted=3, is_running=True)
-    return next_move(action, note, policy, "why", now_seconds, b"%d" % job).pause_seconds
+    metadata = JobMetadata(attempt=attempt, counted=attempt - 1, interrupted=3, is_running=True)
+    return next_move(action, metadata, policy, "why", now_seconds, b"%d" % job).pause_seconds
 
 
 class JitterTests(QueueCase):

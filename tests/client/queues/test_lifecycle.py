@@ -14,7 +14,7 @@ from kvtwist.client.queues.model.lifecycle import (
     next_move,
     step,
 )
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.policy import Policy
 from tests.seeds import FIRST_SEED
 
@@ -27,8 +27,8 @@ def causes(policy, *actions):
     return {pair for pair in product(State, Event) if step(*pair, policy)[1] in actions}
 
 
-def moved(note, event, policy):
-    running = note.begun("worker", False, 0.0)
+def moved(metadata, event, policy):
+    running = metadata.begun("worker", False, 0.0)
     return next_move(step(State.RUNNING, event, policy)[1], running, policy, "why", 0.0)
 
 
@@ -43,8 +43,10 @@ class LifecycleTests(SynchronousTestCase):
             (Event.RELEASE, (0, 0, "", 0), (0, 0, "", 0)),
         ):
             for policy, wanted in ((USUAL, usual), (STRICT, strict)):
-                note, seconds, _ = moved(Note(), event, policy)
-                self.assertEqual((note.attempt, note.counted, note.error, seconds), wanted, event)
+                metadata, seconds, _ = moved(JobMetadata(), event, policy)
+                self.assertEqual(
+                    (metadata.attempt, metadata.counted, metadata.error, seconds), wanted, event
+                )
 
     def test_only_a_plain_return_removes_a_job_without_done(self):
         found = {each for each in causes(USUAL, Action.REMOVE) if each[1] is not Event.DONE}
@@ -65,12 +67,14 @@ class LifecycleTests(SynchronousTestCase):
     def test_any_mix_of_failures_interruptions_and_crashes_ends(self):
         random = Random(FIRST_SEED)
         for (policy, most), _ in product(((USUAL, 3 * 11), (STRICT, 3)), range(200)):
-            note, weights = Note(), [random.random() ** 4 for _ in range(3)]
+            metadata, weights = JobMetadata(), [random.random() ** 4 for _ in range(3)]
             for event in random.choices((Event.FAILURE, Event.INTERRUPT, None), weights, k=most):
                 if event is None:
-                    note = after_crash(note.begun("", False, 0.0), note.attempt + 1, policy, 0.0)
+                    metadata = after_crash(
+                        metadata.begun("", False, 0.0), metadata.attempt + 1, policy, 0.0
+                    )
                 else:
-                    note = moved(note, event, policy).note
-                if policy.is_spent(note):
+                    metadata = moved(metadata, event, policy).metadata
+                if policy.is_spent(metadata):
                     break
-            self.assertTrue(policy.is_spent(note), note)
+            self.assertTrue(policy.is_spent(metadata), metadata)

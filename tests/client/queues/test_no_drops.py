@@ -165,7 +165,7 @@ class AtMostOnceTests(QueueCase):
         self.assertEqual(runs, [b"raises", *[b"usual"] * 3])
 
     @simulated
-    async def test_it_outlasts_the_note_a_release_and_a_retry(self):
+    async def test_it_outlasts_the_metadata_a_release_and_a_retry(self):
         await self.kv.queue("q", **ONCE).put("a", id="x", delay_seconds=1)
         await self.sleep(2)
         await self.kv.delete_many([key for key in await self.contents() if key.endswith(":note")])

@@ -294,7 +294,7 @@ class QueueTests(QueueCase):
         self.assertEqual(await self.drain(self.jobs), [b"a"])
 
     @simulated
-    async def test_notes_without_a_job_are_removed(self):
+    async def test_metadata_without_a_job_is_removed(self):
         await self.jobs.put("a", delay_seconds=1)
         await self.kv.delete_many(k for k in await self.contents() if not k.endswith(":note"))
         self.assertEqual((await self.drain(self.jobs), await self.contents()), ([], {}))

@@ -59,8 +59,8 @@ class WorkTests(QueueCase):
         await jobs.put("")
         await self.sleep(8)
         await self.stop(working)
-        (note,) = await self.notes()
-        self.assertEqual(note.error, "TimeoutError: the job took longer than 3 s")
+        (metadata,) = await self.stored_metadata()
+        self.assertEqual(metadata.error, "TimeoutError: the job took longer than 3 s")
         self.assertEqual((len(cancelled), len(self.flushLoggedErrors(TimeoutError))), (2, 2))
 
     @simulated
@@ -85,7 +85,9 @@ class WorkTests(QueueCase):
         await self.sleep(1)
         working.cancel()
         await self.stop(working)
-        self.assertEqual([(n.attempt, n.is_running) for n in await self.notes()], [(0, False)])
+        self.assertEqual(
+            [(n.attempt, n.is_running) for n in await self.stored_metadata()], [(0, False)]
+        )
 
     @simulated
     async def test_outages(self):
@@ -205,7 +207,9 @@ class WorkTests(QueueCase):
         await gatherResults([self.jobs.put(""), self.jobs.put("")])
         working = self.jobs.work(print, timeout_seconds=2, grace_seconds=0)
         await self.sleep(3)
-        self.assertEqual([each.is_alone for each in await self.notes() if each.is_running], [False])
+        self.assertEqual(
+            [each.is_alone for each in await self.stored_metadata() if each.is_running], [False]
+        )
         await self.stop(working)
         self.flushLoggedErrors(TimeoutError)
 

@@ -28,13 +28,13 @@ def note_claims(patch: Patch, program_of: Callable[[KV], Any]) -> None:
     """:param program_of: returns ``None`` for the client of the scenario."""
 
     def claiming(before: Any) -> Any:
-        async def _claim(source: Any, entry: Any, note: Any, *more: Any) -> Any:
+        async def _claim(source: Any, entry: Any, metadata: Any, *more: Any) -> Any:
             if (program := program_of(source.kv)) is None:
-                return await before(source, entry, note, *more)
+                return await before(source, entry, metadata, *more)
             name = program.new_name()
-            program.note("claim", name, shown(id_of(entry.place)), note.lost >= SUSPECT_LOST)
+            program.note("claim", name, shown(id_of(entry.place)), metadata.lost >= SUSPECT_LOST)
             try:
-                job = await before(source, entry, note, *more)
+                job = await before(source, entry, metadata, *more)
             except ConditionsFailed:
                 program.note("not claimed", name)
                 raise

@@ -174,7 +174,7 @@ class Scenario:
             )
         ]
         self.note("free", queue, began, free)
-        new = [layout.data(id_of(each.place)) for each in jobs if not each.read_note().worker]
+        new = [layout.data(id_of(each.place)) for each in jobs if not each.read_metadata().worker]
         self.note("unclaimed", queue, began, [values[each] for each in new if each in values])
         return len(jobs)
 

@@ -23,7 +23,7 @@ from kvtwist.client.queues.model.failures import (
     traceback_text,
     type_name,
 )
-from kvtwist.client.queues.model.layout import NOTE, id_of, shown
+from kvtwist.client.queues.model.layout import METADATA, id_of, shown
 from kvtwist.client.queues.model.lifecycle import (
     ENDED,
     Action,
@@ -33,7 +33,7 @@ from kvtwist.client.queues.model.lifecycle import (
     next_move,
     step,
 )
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.spans import JobSpan, JobTracer, begin_span
 from kvtwist.client.queues.source import Source
 from kvtwist.client.recipes.acquisition import unheard
@@ -49,7 +49,7 @@ IS_DONE: Final = "it is done"
 class Attempt:
     """One attempt of one job. Only `fire` changes its state.
 
-    :ivar note: as the claim stores it.
+    :ivar metadata: as the claim stores it.
     :ivar first_put: what its claim has committed for `Source.first_write`.
     :ivar is_dead: whether this attempt has made the job a dead letter.
     :ivar end_handler: is called with the event that ends a handler of ``work``.
@@ -68,12 +68,12 @@ class Attempt:
     _progress: ProgressWriter | None = None
     _is_span_over = _is_given_up = False
 
-    def __init__(self, source: Source, place: bytes, note: Note) -> None:
+    def __init__(self, source: Source, place: bytes, metadata: JobMetadata) -> None:
         self.source = source
         self.place = place
         self.id = shown(id_of(place))
-        self.note = note
-        self.policy = source.policy_of(note)
+        self.metadata = metadata
+        self.policy = source.policy_of(metadata)
         self.state = State.CLAIMING
         self.is_dead = False
         self.end_handler: Callable[[Event], None] = lambda _: None
@@ -110,13 +110,13 @@ class Attempt:
         """Note that the program gets the job."""
         self.fire(Event.BEGIN)
         if isinstance(tracer := self.source.kv.links.on_call, JobTracer):
-            queue, sender = self.source.whole, (self.note.traceparent, self.note.tracestate)
+            queue, sender = self.source.whole, (self.metadata.traceparent, self.metadata.tracestate)
             self.span = begin_span(
                 self.source.kv.links.log,
                 tracer._process_span,
                 queue,
                 self.id,
-                self.note.attempt,
+                self.metadata.attempt,
                 sender,
             )
 
@@ -230,12 +230,12 @@ class Attempt:
         return self._announcers[0] == party
 
     async def set_alone(self, is_alone: bool) -> None:
-        """Store whether the job runs alone. Under strict counting, its note always says so."""
+        """Store whether the job runs alone. Under strict counting, its metadata always says so."""
         is_fixed = self.state is State.CLAIMING or self.policy.is_strict
-        if is_fixed or self.note.is_alone == is_alone:
+        if is_fixed or self.metadata.is_alone == is_alone:
             return
-        self.note = self.note._replace(is_alone=is_alone)
-        put = Put(self.writes.layout.key(self.place, NOTE), self.note.encoded())
+        self.metadata = self.metadata._replace(is_alone=is_alone)
+        put = Put(self.writes.layout.key(self.place, METADATA), self.metadata.encoded())
         writing = self.source.kv.batch(put, when=[self.claim.fence])
         writing.addErrback(_ignore, KvtwistError)
         # The job's own write may be a transaction in doubt, which must not hold up another job.
@@ -245,10 +245,10 @@ class Attempt:
     def _move(self, action: Action, cause: BaseException | str) -> Move:
         text = cause if isinstance(cause, str) else error_text(cause)
         policy, now_seconds = self.policy, self.source.seconds()
-        move = next_move(action, self.note, policy, text, now_seconds, id_of(self.place))
-        is_dead = move.is_dead or self.note.buried_after
-        if is_dead and not move.note.traceback and not isinstance(cause, str):
-            return move._replace(note=move.note._replace(traceback=traceback_text(cause)))
+        move = next_move(action, self.metadata, policy, text, now_seconds, id_of(self.place))
+        is_dead = move.is_dead or self.metadata.buried_after
+        if is_dead and not move.metadata.traceback and not isinstance(cause, str):
+            return move._replace(metadata=move.metadata._replace(traceback=traceback_text(cause)))
         return move
 
     def _write(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:

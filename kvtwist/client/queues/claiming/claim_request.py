@@ -12,7 +12,7 @@ from kvtwist.client.operations import Condition, Delete, Get, Put
 from kvtwist.client.queues.claiming.attempt import IS_DONE, STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.client.queues.claiming.claims import Claim
 from kvtwist.client.queues.model.layout import CLAIM, JOB, id_of
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.recipes.renewal import is_in_time
 from kvtwist.errors import KvtwistError, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.runtime.waiting import shielded
@@ -23,13 +23,13 @@ class ClaimRequest:
     """Claims the job of *attempt*.
 
     :ivar when: hold while the job is as a scan has found it.
-    :ivar before: its note without this attempt.
+    :ivar before: its metadata without this attempt.
     :ivar finished: a job of the same queue that the same log entry removes.
     """
 
     attempt: Attempt
     when: list[Condition]
-    before: Note
+    before: JobMetadata
     ttl_seconds: float
     finished: Attempt | None
 
@@ -53,7 +53,7 @@ class ClaimRequest:
             await kv.batch(*deletes, when=[fence])
             return
         if not is_in_time(kv, began, self.ttl_seconds):
-            source.known.finder.unanswered.append(attempt.note.worker)
+            source.known.finder.unanswered.append(attempt.metadata.worker)
             with suppress(KvtwistError):
                 await self._undo(results)
             raise Unavailable(f"claiming a job of {source.what} took as long as its ttl_seconds")
@@ -73,7 +73,7 @@ class ClaimRequest:
     async def _write(self, *reads: Get) -> tuple[Any, ...]:
         attempt, source, finished = self.attempt, self.attempt.source, self.finished
         layout, when = source.layout, [*self.when]
-        writes: list[Put | Delete] = [self._put(), *layout.enter(attempt.place, attempt.note)]
+        writes: list[Put | Delete] = [self._put(), *layout.enter(attempt.place, attempt.metadata)]
         if attempt.first_put is not None:
             writes.append(attempt.first_put)
         if finished is not None:
@@ -83,7 +83,7 @@ class ClaimRequest:
         try:
             results = await source.kv.batch(*writes, *reads, when=when)
         except OutcomeUnknown:
-            source.known.finder.unanswered.append(attempt.note.worker)
+            source.known.finder.unanswered.append(attempt.metadata.worker)
             if finished is not None:
                 finished.writes.unanswered += 1
             raise
@@ -104,7 +104,7 @@ class ClaimRequest:
         return [] if (put := self.attempt.first_put) is None else [Delete(put.key)]
 
     def _put(self) -> Put:
-        return Put(self._key(CLAIM), self.attempt.note.worker, self.ttl_seconds)
+        return Put(self._key(CLAIM), self.attempt.metadata.worker, self.ttl_seconds)
 
     def _fence(self, results: tuple[Any, ...]) -> Condition:
         return Condition(self._key(JOB), results[1])

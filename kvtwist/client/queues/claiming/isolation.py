@@ -1,7 +1,7 @@
 """Finds out which of the jobs in one process crashes it. A crash loses them all alike.
 
-1. A job's note says that it runs *alone* only while that is true, and only if the job is a suspect.
-   Only then does a crash count, so a job's first crashes are free.
+1. A job's metadata says that it runs *alone* only while that is true, and only if the job is a
+   suspect. Only then does a crash count, so a job's first crashes are free.
 2. A *suspect*, which has lost several attempts in a row, is isolated: it waits until the other
    jobs have ended, and none begins beside it. Both waits are bounded, because a job may itself wait
    for another.
@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.client.kv.kv import KV
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.policy import SUSPECT_LOST, Policy
 from kvtwist.core.backoff import backoff
 from kvtwist.runtime.waiting import Waiters
@@ -32,7 +32,7 @@ PATIENCE_SECONDS_MAX: Final = 600.0
 class RunningJob(Protocol):
     """`kvtwist.client.queues.claiming.attempt.Attempt`."""
 
-    note: Note
+    metadata: JobMetadata
 
     async def set_alone(self, is_alone: bool) -> None: ...
 
@@ -54,20 +54,21 @@ class RunningJobs:
         while self.is_isolating(kv):
             await self._change(kv, self._isolated_until_seconds)
 
-    def would_be_alone(self, note: Note, replaced: RunningJob | None) -> bool:
-        """Whether a job with this note begins alone, if its claim finishes the job *replaced*."""
-        return note.lost >= SUSPECT_LOST and all(each is replaced for each in self._jobs)
+    def would_be_alone(self, metadata: JobMetadata, replaced: RunningJob | None) -> bool:
+        """Whether a job with this metadata begins alone, if its claim finishes the job
+        *replaced*."""
+        return metadata.lost >= SUSPECT_LOST and all(each is replaced for each in self._jobs)
 
     def add(self, job: RunningJob) -> None:
         """Register a job before its claim is sent. No other may be in isolation."""
         self._jobs[job] = None
-        if job.note.lost >= SUSPECT_LOST:
+        if job.metadata.lost >= SUSPECT_LOST:
             self._suspect, self._isolated_until_seconds = job, inf
 
     async def prepare(self, kv: KV, job: RunningJob) -> None:
-        """Return when a job that is claimed may run, and all notes obey rule 1."""
+        """Return when a job that is claimed may run, and the metadata of all jobs obeys rule 1."""
         if job is self._suspect:
-            times = job.note.lost - SUSPECT_LOST
+            times = job.metadata.lost - SUSPECT_LOST
             seconds = backoff(times, PATIENCE_SECONDS, PATIENCE_SECONDS_MAX)
             end_seconds = kv.seconds() + seconds
             while len(self._jobs) > 1 and kv.seconds() < end_seconds:
@@ -77,7 +78,7 @@ class RunningJobs:
             self._isolated_until_seconds = kv.seconds() + seconds
             self._waiting.wake(None)
         if len(self._jobs) > 1:
-            for each in [each for each in self._jobs if each.note.is_alone]:
+            for each in [each for each in self._jobs if each.metadata.is_alone]:
                 await each.set_alone(False)
 
     def remove(self, kv: KV, job: RunningJob) -> None:
@@ -98,7 +99,7 @@ class RunningJobs:
 class _Unwatched(RunningJobs):
     """It knows no job, so none is a suspect, and none waits for one."""
 
-    def would_be_alone(self, note: Note, replaced: RunningJob | None) -> bool:
+    def would_be_alone(self, metadata: JobMetadata, replaced: RunningJob | None) -> bool:
         return False
 
     def add(self, job: RunningJob) -> None:

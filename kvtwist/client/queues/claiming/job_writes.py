@@ -20,9 +20,9 @@ from kvtwist.client.operations import Condition, Delete, Get, Operation, Put
 from kvtwist.client.queues.claiming.claims import Claim
 from kvtwist.client.queues.enqueue import Commit
 from kvtwist.client.queues.model.failures import STORE_PROBLEM
-from kvtwist.client.queues.model.layout import JOB, NOTE, Layout, id_of
+from kvtwist.client.queues.model.layout import JOB, METADATA, Layout, id_of
 from kvtwist.client.queues.model.lifecycle import Move
-from kvtwist.client.queues.model.notes import LOST, read_note
+from kvtwist.client.queues.model.metadata import LOST, read_metadata
 from kvtwist.client.queues.source import Source
 from kvtwist.client.recipes.outages import (
     RETRY_SECONDS,
@@ -132,10 +132,10 @@ class JobWrites:
     async def _moving(self, move: Move) -> list[Put | Delete]:
         source, place, seconds = self.source, self.place, move.pause_seconds
         if move.is_dead:
-            return self.layout.dead_letter(place, move.note)
+            return self.layout.dead_letter(place, move.metadata)
         await source.read_clock(seconds > 0)
         later = source.new_place(id_of(place), seconds)
-        return self.layout.move(place, source.layout, later, move.note, seconds)
+        return self.layout.move(place, source.layout, later, move.metadata, seconds)
 
     async def _find_in_dead_letters(self) -> bool:
         """Whether another worker has taken this attempt for a crash, and made the job a dead
@@ -144,9 +144,13 @@ class JobWrites:
         if self.layout == dead:
             return False
         key, kv = dead.key(self.place, JOB), self.source.kv
-        job, record = await kv.batch(Get(key), Get(dead.key(self.place, NOTE)))
-        note = read_note(record.value if record else b"")
-        if job is None or job.value != b"0" or (note.worker, note.error) != (claim.worker, LOST):
+        job, record = await kv.batch(Get(key), Get(dead.key(self.place, METADATA)))
+        metadata = read_metadata(record.value if record else b"")
+        if (
+            job is None
+            or job.value != b"0"
+            or (metadata.worker, metadata.error) != (claim.worker, LOST)
+        ):
             return False
         claim.stop(claim.tell() or GIVEN_BACK)
         self.layout, claim.fence = dead, Condition(key, job.version)

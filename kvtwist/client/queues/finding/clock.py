@@ -14,7 +14,7 @@ from typing import Final
 
 from kvtwist.client.fanout.cluster_clock import DRIFT
 from kvtwist.client.kv.kv import KV
-from kvtwist.client.queues.model.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
+from kvtwist.client.queues.model.layout import METADATA_SECONDS, TIMED, Entry, due_seconds
 from kvtwist.errors import Unavailable
 from kvtwist.runtime.waiting import SingleFlight
 
@@ -31,20 +31,20 @@ def is_delayed(entry: Entry, now_seconds: float) -> bool:
     """Whether a job must still wait: like `Entry.waits`, unless its due time has proved wrong.
 
     That the empty claim is gone proves nothing by itself, since a copy in progress may lack it. The
-    note must confirm it: by its own TTL, by a run at this place, or by being from the future.
+    metadata must confirm it: by its own TTL, by a run at this place, or by being from the future.
     """
     is_waiting = entry.waits(now_seconds)
-    if not is_waiting or entry.note is None or entry.has_delay:
+    if not is_waiting or entry.metadata is None or entry.has_delay:
         return is_waiting
-    note, due = entry.read_note(), due_seconds(entry.place)
-    if note.due_at == due and not note.worker:  # it has never run
+    metadata, due = entry.read_metadata(), due_seconds(entry.place)
+    if metadata.due_at == due and not metadata.worker:  # it has never run
         return True
-    written_at = max(note.put_at, note.started_at, note.failed_at)
-    if note.delay_seconds:  # the other times may come from an earlier reading of the clock
-        written_at = due - note.delay_seconds
-    if note.is_running or note.buried_after or written_at > now_seconds + STEP_SECONDS:
+    written_at = max(metadata.put_at, metadata.started_at, metadata.failed_at)
+    if metadata.delay_seconds:  # the other times may come from an earlier reading of the clock
+        written_at = due - metadata.delay_seconds
+    if metadata.is_running or metadata.buried_after or written_at > now_seconds + STEP_SECONDS:
         return False
-    has_passed = (entry.note.ttl_seconds or inf) < NOTE_SECONDS + ERROR_SECONDS
+    has_passed = (entry.metadata.ttl_seconds or inf) < METADATA_SECONDS + ERROR_SECONDS
     return not has_passed or due - now_seconds <= STEP_SECONDS + DRIFT * (due - written_at)
 
 

@@ -13,7 +13,7 @@ from kvtwist.client.kv.kv import KV
 from kvtwist.client.kv.watching.peek import Peeked
 from kvtwist.client.operations import Condition, Delete
 from kvtwist.client.queues.finding.clock import ClusterClock, is_delayed
-from kvtwist.client.queues.model.layout import JOB, NOTE, Entry, Layout, due_seconds, is_timed
+from kvtwist.client.queues.model.layout import JOB, METADATA, Entry, Layout, due_seconds, is_timed
 from kvtwist.client.records import Item
 from kvtwist.errors import KvtwistError, Unavailable
 
@@ -143,14 +143,14 @@ class Survey:
             await timed.get(self.layout.key(place, JOB))
 
     async def _remove_orphans(self, entries: Sequence[Entry], page: Peeked) -> None:
-        """Delete stored notes whose jobs are gone."""
+        """Delete stored metadata whose job is gone."""
         key = self.layout.key
-        places = [each.place for each in entries if each.note and not each.job]
+        places = [each.place for each in entries if each.metadata and not each.job]
         places = [each for each in places if key(each, JOB) not in page.locked][:ORPHANS_MAX]
         if places:
             when = [Condition(key(each, JOB), 0) for each in places]
             with suppress(KvtwistError):
-                await self.kv.batch(*(Delete(key(p, NOTE)) for p in places), when=when)
+                await self.kv.batch(*(Delete(key(p, METADATA)) for p in places), when=when)
 
 
 def _is_in_doubt(entry: Entry, low: float, high: float) -> bool:

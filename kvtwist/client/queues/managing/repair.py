@@ -321,8 +321,8 @@ async def _move(source: Source, jobs: Sequence[Found]) -> None:
     writes, when, queue = list[Put | Delete](), list[Condition](), Layout(source.layout.prefix)
     for layout, entry in jobs:
         assert entry.job is not None
-        note = after_crash(entry.read_note(), entry.attempts, source.policy, 0.0)
-        note = note.afresh() if layout == layout.dead else note
-        writes += layout.move(entry.place, queue, source.new_place(id_of(entry.place)), note)
+        metadata = after_crash(entry.read_metadata(), entry.attempts, source.policy, 0.0)
+        metadata = metadata.afresh() if layout == layout.dead else metadata
+        writes += layout.move(entry.place, queue, source.new_place(id_of(entry.place)), metadata)
         when.append(Condition(entry.job.key, entry.job.version))
     await source.kv.batch(*writes, when=when)

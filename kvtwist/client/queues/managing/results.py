@@ -49,7 +49,7 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
             if not version or version != first_version:
                 return
             if found is not None and found.layout == found.layout.dead:
-                error = found.entry.read_note().error or "its error is unknown"
+                error = found.entry.read_metadata().error or "its error is unknown"
                 raise JobFailed(f"{what} is a dead letter: {error}")
             if not seconds:
                 late()

@@ -4,7 +4,7 @@
 ``data:ID``                the value. It is apart, so that scans and watches do not carry it
 ``open:DUE-ID:job``        the number of attempts. Each claim writes it, so its version fences
 ``open:DUE-ID:claim``      has a TTL, and names the worker. An empty one is a delay
-``open:DUE-ID:note``       `kvtwist.client.queues.model.notes`
+``open:DUE-ID:note``       `kvtwist.client.queues.model.metadata`
 ``dead:DUE-ID:...``        the same for a dead letter
 ``due:ID``                 the job's place, unless that follows from its id; or `CANCELLED`
 ``cancelled:ID``           the version of a cancelled job's value, for those who wait for it
@@ -19,11 +19,11 @@ in ``fff`` the place is *timed*: its job waits for that time on the cluster's cl
 becomes of the other keys. Any other ``DUE`` only orders the jobs.
 
 A delay is also an empty claim, whose TTL is never too short. A stored job may have only that claim
-and no note. The place of such a job looks timed by chance, once in 4,096 times.
+and no metadata. The place of such a job looks timed by chance, once in 4,096 times.
 
-What a producer says of a job (`Note.is_once`, `Note.put_digest`) must not expire, as the note of a
-new job can. So it is in the ``job`` key, as JSON that counts as no attempts, until the first claim
-or move takes it into the note.
+What a producer says of a job (`JobMetadata.is_once`, `JobMetadata.put_digest`) must not expire, as
+the metadata of a new job can. So it is in the ``job`` key, as JSON that counts as no attempts,
+until the first claim or move takes it into the metadata.
 
 A stored job may have moved or left without its ``due`` key. So such a key is only a *hint*, and has
 a TTL unless its job is dead.
@@ -37,7 +37,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from kvtwist.client.operations import TTL_SECONDS_MAX, Delete, Put
-from kvtwist.client.queues.model.notes import Note, read_note
+from kvtwist.client.queues.model.metadata import JobMetadata, read_metadata
 from kvtwist.client.records import Item
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.state.cleanup import QUEUE_MARK
@@ -50,13 +50,14 @@ may have removed it."""
 
 JOB: Final = b"job"
 CLAIM: Final = b"claim"
-NOTE: Final = b"note"
+METADATA: Final = b"note"
 TIMED: Final = 0xFFF
 CANCELLED: Final = b"cancelled"
 """The hint of a cancelled job. So the next job with that id replaces the mark at no cost."""
 ID_BYTES_MAX: Final = 200
-NOTE_SECONDS: Final = 86_400.0
-"""The note of a job that has never run outlives its delay by this. `is_delayed` reads that TTL."""
+METADATA_SECONDS: Final = 86_400.0
+"""The metadata of a job that has never run outlives its delay by this. `is_delayed` reads that
+TTL."""
 HINT_SECONDS: Final = 30 * 86_400.0
 """A hint outlives the due time by this."""
 
@@ -72,7 +73,7 @@ class Entry(NamedTuple):
     place: bytes
     job: Item | None = None
     claim: Item | None = None
-    note: Item | None = None
+    metadata: Item | None = None
 
     @property
     def attempts(self) -> int:
@@ -82,17 +83,17 @@ class Entry(NamedTuple):
     def is_claimed(self) -> bool:
         return self.claim is not None and self.claim.value != b""
 
-    def read_note(self) -> Note:
+    def read_metadata(self) -> JobMetadata:
         """A job that is put without a delay or a trace has none."""
-        if self.note is not None:
-            note = read_note(self.note.value)
+        if self.metadata is not None:
+            metadata = read_metadata(self.metadata.value)
         else:
             is_new = not self.attempts and (self.claim is None or self.is_claimed)
-            note = Note(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
+            metadata = JobMetadata(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
         if self.job is None or not self.job.value.startswith(b"{"):
-            return note
-        said = read_note(self.job.value)
-        return note._replace(is_once=said.is_once, put_digest=said.put_digest)
+            return metadata
+        said = read_metadata(self.job.value)
+        return metadata._replace(is_once=said.is_once, put_digest=said.put_digest)
 
     @property
     def has_delay(self) -> bool:
@@ -106,7 +107,7 @@ class Entry(NamedTuple):
         """
         if not is_timed(self.place):
             return self.has_delay
-        return due_seconds(self.place) > now_seconds or (self.has_delay and self.note is None)
+        return due_seconds(self.place) > now_seconds or (self.has_delay and self.metadata is None)
 
 
 class Layout(NamedTuple):
@@ -173,17 +174,21 @@ class Layout(NamedTuple):
         found: dict[bytes, Item] = {}
         for place, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
             found = {kind: item for _, kind, item in group}
-            entries.append(Entry(place, found.get(JOB), found.get(CLAIM), found.get(NOTE)))
+            entries.append(Entry(place, found.get(JOB), found.get(CLAIM), found.get(METADATA)))
         return (entries, []) if is_end else (entries[:-1], [*found.values()])
 
-    def enter(self, place: bytes, note: Note | None, delay_seconds: float = 0) -> list[Put]:
-        """:param note: a delay needs one."""
-        puts = [Put(self.key(place, JOB), b"%d" % (note.attempt if note else 0))]
-        if note is not None:
-            note = note._replace(delay_seconds=float(delay_seconds or note.delay_seconds))
-            is_new = delay_seconds and not note.worker
-            ttl_seconds = min(delay_seconds + NOTE_SECONDS, TTL_SECONDS_MAX) if is_new else None
-            puts.append(Put(self.key(place, NOTE), note.encoded(), ttl_seconds))
+    def enter(
+        self, place: bytes, metadata: JobMetadata | None, delay_seconds: float = 0
+    ) -> list[Put]:
+        """:param metadata: a delay needs it."""
+        puts = [Put(self.key(place, JOB), b"%d" % (metadata.attempt if metadata else 0))]
+        if metadata is not None:
+            metadata = metadata._replace(
+                delay_seconds=float(delay_seconds or metadata.delay_seconds)
+            )
+            is_new = delay_seconds and not metadata.worker
+            ttl_seconds = min(delay_seconds + METADATA_SECONDS, TTL_SECONDS_MAX) if is_new else None
+            puts.append(Put(self.key(place, METADATA), metadata.encoded(), ttl_seconds))
         if delay_seconds:
             puts.append(Put(self.key(place, CLAIM), b"", delay_seconds))
         return puts
@@ -196,7 +201,7 @@ class Layout(NamedTuple):
         return [Put(self.hint(id_of(place)), place, seconds)]
 
     def leave(self, place: bytes) -> list[Delete]:
-        return [Delete(self.key(place, kind)) for kind in (CLAIM, JOB, NOTE)]
+        return [Delete(self.key(place, kind)) for kind in (CLAIM, JOB, METADATA)]
 
     def remove(self, place: bytes) -> list[Delete]:
         return [*self.leave(place), Delete(self.data(id_of(place)))]
@@ -210,13 +215,18 @@ class Layout(NamedTuple):
         return [hint] if keeps_result else [hint, result]
 
     def move(
-        self, place: bytes, to: Layout, new_place: bytes, note: Note, delay_seconds: float = 0
+        self,
+        place: bytes,
+        to: Layout,
+        new_place: bytes,
+        metadata: JobMetadata,
+        delay_seconds: float = 0,
     ) -> list[Put | Delete]:
-        entering = to.enter(new_place, note, delay_seconds)
+        entering = to.enter(new_place, metadata, delay_seconds)
         return [*self.leave(place), *entering, *to.hints(new_place, delay_seconds)]
 
-    def dead_letter(self, place: bytes, note: Note) -> list[Put | Delete]:
-        return self.move(place, self.dead, place, note.dead_lettered())
+    def dead_letter(self, place: bytes, metadata: JobMetadata) -> list[Put | Delete]:
+        return self.move(place, self.dead, place, metadata.dead_lettered())
 
 
 def prefix_of(key: bytes) -> bytes:

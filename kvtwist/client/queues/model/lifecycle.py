@@ -26,7 +26,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
-from kvtwist.client.queues.model.notes import LOST, Note
+from kvtwist.client.queues.model.metadata import LOST, JobMetadata
 from kvtwist.client.queues.model.policy import OUTAGE_PAUSE_SECONDS, SUSPECT_LOST, Policy
 
 
@@ -186,64 +186,66 @@ def step(state: State, event: Event, policy: Policy) -> tuple[State, Action]:
     return TRANSITIONS[state].get(event, (state, Action.NOTHING))
 
 
-def child_crash_event(note: Note) -> Event:
+def child_crash_event(metadata: JobMetadata) -> Event:
     """Return the event of a job whose child process has died. It had that process to itself, so
     it needs no isolation, and each crash after the free ones is a failure."""
-    return Event.INTERRUPT if note.lost + note.interrupted < SUSPECT_LOST else Event.FAILURE
+    return Event.INTERRUPT if metadata.lost + metadata.interrupted < SUSPECT_LOST else Event.FAILURE
 
 
 class Move(NamedTuple):
     """Where a job goes that is not done: to the dead letters, or back after a pause."""
 
-    note: Note
+    metadata: JobMetadata
     pause_seconds: float
     is_dead: bool
 
 
 def next_move(
     action: Action,
-    note: Note,
+    metadata: JobMetadata,
     policy: Policy,
     error: str,
     now_seconds: float,
     stored_id: bytes = b"",
 ) -> Move:
-    """Return the move of an *action* that puts back the running job with this *note*.
+    """Return the move of an *action* that puts back the running job with this *metadata*.
 
     :param stored_id: the job's id, from which its jitter is derived.
     """
     # A dead letter keeps the cause of its death when somebody who looks at it presses Ctrl-C.
-    if action is not Action.RELEASE and not (action is Action.RECORD and note.buried_after):
-        note = note.with_error(error, now_seconds)
+    if action is not Action.RELEASE and not (action is Action.RECORD and metadata.buried_after):
+        metadata = metadata.with_error(error, now_seconds)
     match action:
         case Action.COUNT | Action.DEAD_LETTER:
-            note = note.ended()._replace(counted=note.counted + 1, lost=0)
-            seconds = policy.failure_pause_seconds(note, stored_id)
+            metadata = metadata.ended()._replace(counted=metadata.counted + 1, lost=0)
+            seconds = policy.failure_pause_seconds(metadata, stored_id)
         case Action.RECORD:
-            note = note.ended()._replace(interrupted=note.interrupted + 1)
-            seconds = policy.interruption_pause_seconds(note)
+            metadata = metadata.ended()._replace(interrupted=metadata.interrupted + 1)
+            seconds = policy.interruption_pause_seconds(metadata)
         case Action.COUNT_AS_CRASH:
-            note, seconds = after_crash(note, note.attempt, policy, now_seconds), 0.0
+            metadata, seconds = after_crash(metadata, metadata.attempt, policy, now_seconds), 0.0
         case Action.POSTPONE:
-            note, seconds = note.released(), OUTAGE_PAUSE_SECONDS
+            metadata, seconds = metadata.released(), OUTAGE_PAUSE_SECONDS
         case _:
             assert action is Action.RELEASE
-            note, seconds = note.released(), 0.0
+            metadata, seconds = metadata.released(), 0.0
     is_dead_lettered = (
-        action is Action.DEAD_LETTER and not note.buried_after
+        action is Action.DEAD_LETTER and not metadata.buried_after
     )  # or it is a dead letter already
-    return Move(note, seconds, is_dead_lettered or policy.is_spent(note))
+    return Move(metadata, seconds, is_dead_lettered or policy.is_spent(metadata))
 
 
-def after_crash(note: Note, attempts: int, policy: Policy, now_seconds: float) -> Note:
-    """Return the note of a job without a claim, with the attempts that no worker has recorded.
+def after_crash(
+    metadata: JobMetadata, attempts: int, policy: Policy, now_seconds: float
+) -> JobMetadata:
+    """Return the metadata of a job without a claim, with the attempts that no worker has recorded.
 
     :param attempts: the value of its ``job`` key.
     """
-    ended = note.ended()._replace(attempt=attempts)
-    if attempts != note.attempt:  # a stored job may have attempts that no note records
-        return ended._replace(counted=max(0, note.counted + attempts - note.attempt))
-    if not note.is_running:
+    ended = metadata.ended()._replace(attempt=attempts)
+    if attempts != metadata.attempt:  # a stored job may have attempts that no metadata records
+        return ended._replace(counted=max(0, metadata.counted + attempts - metadata.attempt))
+    if not metadata.is_running:
         return ended
-    counted = note.counted + (note.is_alone or policy.is_strict)
-    return ended._replace(counted=counted, lost=note.lost + 1).with_error(LOST, now_seconds)
+    counted = metadata.counted + (metadata.is_alone or policy.is_strict)
+    return ended._replace(counted=counted, lost=metadata.lost + 1).with_error(LOST, now_seconds)

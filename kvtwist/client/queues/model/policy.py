@@ -10,7 +10,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from kvtwist.client.operations import TTL_SECONDS_MAX, Duration, checked_seconds
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.recipes.arguments import checked_count
 
 ATTEMPTS_MAX: Final = 5
@@ -49,23 +49,26 @@ class Policy(NamedTuple):
         """Whether it says "at most once", which the queue's new jobs then carry to any worker."""
         return self.attempts_max == 1 and self.is_strict
 
-    def is_spent(self, note: Note) -> bool:
+    def is_spent(self, metadata: JobMetadata) -> bool:
         """Whether the job has had its last attempt."""
         uncounted_max = self.attempts_max + UNCOUNTED_SPARE
-        return note.counted >= self.attempts_max or note.lost + note.interrupted >= uncounted_max
+        return (
+            metadata.counted >= self.attempts_max
+            or metadata.lost + metadata.interrupted >= uncounted_max
+        )
 
-    def failure_pause_seconds(self, note: Note, stored_id: bytes) -> float:
+    def failure_pause_seconds(self, metadata: JobMetadata, stored_id: bytes) -> float:
         """The jitter is a hash of the job and its attempt, so the log and the write agree."""
-        seconds = _pause_seconds(self.pauses_seconds or TAKE_PAUSES_SECONDS, note.counted)
+        seconds = _pause_seconds(self.pauses_seconds or TAKE_PAUSES_SECONDS, metadata.counted)
         if not self.jitter:
             return seconds
-        digest = blake2b(b"%s %d" % (stored_id, note.attempt), digest_size=4).digest()
+        digest = blake2b(b"%s %d" % (stored_id, metadata.attempt), digest_size=4).digest()
         extra_seconds = seconds * self.jitter * int.from_bytes(digest) / 2**32
         return min(seconds + int(extra_seconds * 1000) / 1000, TTL_SECONDS_MAX)
 
-    def interruption_pause_seconds(self, note: Note) -> float:
+    def interruption_pause_seconds(self, metadata: JobMetadata) -> float:
         """It ignores the backoff, so that one deployment delays no job."""
-        return _pause_seconds(TAKE_PAUSES_SECONDS, note.interrupted)
+        return _pause_seconds(TAKE_PAUSES_SECONDS, metadata.interrupted)
 
     def for_work(self) -> Policy:
         """The same with the defaults of ``work``, in the place of those of ``take``."""

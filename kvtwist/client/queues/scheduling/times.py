@@ -88,7 +88,7 @@ def checked_name(name: str) -> str:
 
 
 def job_id(name: str, time: datetime) -> str:
-    """Return the id of a scheduled job. It has the time, because a job may have no note."""
+    """Return the id of a scheduled job. It has the time, because a job may have no metadata."""
     return f"schedule:{name}@{time.replace(tzinfo=None).isoformat()}Z"
 
 

@@ -95,7 +95,7 @@ def _ending_of(attempt: Attempt, result: object, is_child: bool) -> Ending:
         text = f"the handler has returned {type(result).__name__}(...), which nothing commits"
         return Ending(Event.MISUSE, TypeError(f"{text}: pass it to job.done"))
     if is_child and isinstance(result, Failure) and isinstance(result.value, ChildProcessError):
-        return Ending(child_crash_event(attempt.note), result.value)
+        return Ending(child_crash_event(attempt.metadata), result.value)
     error = result.value if isinstance(result, Failure) else attempt.ignored_error()
     if error is None:
         return Ending(Event.RETURN)

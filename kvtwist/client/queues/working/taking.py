@@ -18,7 +18,7 @@ from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.model.failures import is_exit
 from kvtwist.client.queues.model.layout import CLAIM, Entry
 from kvtwist.client.queues.model.lifecycle import Event, State, after_crash
-from kvtwist.client.queues.model.notes import Note
+from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.source import INDEX_SECONDS, Source
 from kvtwist.client.recipes.acquisition import Acquisition, unheard, unique_name
 from kvtwist.client.recipes.outages import (
@@ -145,17 +145,17 @@ async def try_job(
 ) -> Attempt | None:
     """Claim a job that the finder has offered, in one log entry with the removal of *finished*."""
     kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv, source.policy)
-    note, attempt, is_claimed = _settled(source, entry), None, None
+    metadata, attempt, is_claimed = _settled(source, entry), None, None
     try:
         if running.is_isolating(kv):
             return None
-        if source.policy_of(note).is_spent(note):  # its last worker has died
-            dead_lettering = source.layout.dead_letter(entry.place, note)
+        if source.policy_of(metadata).is_spent(metadata):  # its last worker has died
+            dead_lettering = source.layout.dead_letter(entry.place, metadata)
             await kv.batch(*dead_lettering, when=_unchanged(source, entry))
-            reason = note.error or "its attempts are used up"
+            reason = metadata.error or "its attempts are used up"
             kv.links.log.error(source.name_job(entry.place), f"becomes a dead letter: {reason}")
         else:
-            attempt = await _claim(source, entry, note, ttl_seconds, finished)
+            attempt = await _claim(source, entry, metadata, ttl_seconds, finished)
         is_claimed = True
     except ConditionsFailed:
         is_claimed = False
@@ -170,12 +170,12 @@ async def try_job(
     return attempt
 
 
-def _settled(source: Source, entry: Entry) -> Note:
-    note = entry.read_note()
-    is_running = note.is_running and note.attempt == entry.attempts
-    if is_running and note.worker in source.known.finder.unanswered:
-        return note.released()
-    return after_crash(note, entry.attempts, source.policy_of(note), source.seconds())
+def _settled(source: Source, entry: Entry) -> JobMetadata:
+    metadata = entry.read_metadata()
+    is_running = metadata.is_running and metadata.attempt == entry.attempts
+    if is_running and metadata.worker in source.known.finder.unanswered:
+        return metadata.released()
+    return after_crash(metadata, entry.attempts, source.policy_of(metadata), source.seconds())
 
 
 def _unchanged(source: Source, entry: Entry) -> list[Condition]:
@@ -187,7 +187,7 @@ def _unchanged(source: Source, entry: Entry) -> list[Condition]:
 
 
 async def _claim(
-    source: Source, entry: Entry, before: Note, ttl_seconds: float, finished: Attempt | None
+    source: Source, entry: Entry, before: JobMetadata, ttl_seconds: float, finished: Attempt | None
 ) -> Attempt | None:
     """Returns ``None`` if the job cannot be run, and has left the queue.
 
@@ -195,8 +195,8 @@ async def _claim(
     """
     running = running_jobs(source.kv, source.policy)
     is_alone = source.policy_of(before).is_strict or running.would_be_alone(before, finished)
-    note = before.begun(unique_name().decode(), is_alone, source.seconds())
-    attempt = Attempt(source, entry.place, note)
+    metadata = before.begun(unique_name().decode(), is_alone, source.seconds())
+    attempt = Attempt(source, entry.place, metadata)
     if source.first_write is not None and not (before.worker or before.attempt):
         attempt.first_put = source.first_write(attempt.id)
     running.add(attempt)

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 LOST: Final = "the claim has expired: the worker has crashed, stalled or lost the cluster"
 
 
-class Note(NamedTuple):
+class JobMetadata(NamedTuple):
     """Times are in Unix seconds, and 0 if they are unknown.
 
-    :ivar attempt: the number of attempts when the note was written.
+    :ivar attempt: the number of attempts when the metadata was written.
     :ivar counted: those that count towards ``attempts_max``.
     :ivar lost: those that were lost since the last failure.
     :ivar is_alone: the running attempt is an isolated suspect, or is counted strictly. Either way
@@ -20,7 +20,8 @@ class Note(NamedTuple):
     :ivar buried_after: so many attempts had a dead letter.
     :ivar interrupted: the attempts that Ctrl-C, a cancellation or a clean exit has ended, and the
         crashes of child processes that have not counted.
-    :ivar traceback: of `error`. Only dead letters have one, because workers scan the other notes.
+    :ivar traceback: of `error`. Only dead letters have one, because workers scan the metadata of
+        other jobs.
     :ivar due_at: the due time, if the program has named it. It is kept even if a clock was wrong.
     :ivar delay_seconds: of the latest delay. It tells when a due time was computed.
     :ivar traceparent: with `tracestate`, the W3C context of the span that has put the job.
@@ -52,33 +53,33 @@ class Note(NamedTuple):
         fields = {name: value for name, value in zip(self._fields, self, strict=True) if value}
         return json.dumps(fields, separators=(",", ":")).encode()
 
-    def begun(self, worker: str, is_alone: bool, now_seconds: float) -> Note:
-        note = self._replace(attempt=self.attempt + 1, is_running=True, is_alone=is_alone)
-        return note._replace(worker=worker, started_at=now_seconds)
+    def begun(self, worker: str, is_alone: bool, now_seconds: float) -> JobMetadata:
+        metadata = self._replace(attempt=self.attempt + 1, is_running=True, is_alone=is_alone)
+        return metadata._replace(worker=worker, started_at=now_seconds)
 
-    def ended(self) -> Note:
+    def ended(self) -> JobMetadata:
         return self._replace(is_running=False, is_alone=False)
 
-    def released(self) -> Note:
+    def released(self) -> JobMetadata:
         return self.ended()._replace(attempt=self.attempt - 1)
 
-    def with_error(self, error: str, now_seconds: float) -> Note:
+    def with_error(self, error: str, now_seconds: float) -> JobMetadata:
         return self._replace(error=error, failed_at=now_seconds, traceback="")
 
-    def dead_lettered(self) -> Note:
+    def dead_lettered(self) -> JobMetadata:
         return self.afresh()._replace(buried_after=self.attempt, traceback=self.traceback)
 
-    def afresh(self) -> Note:
+    def afresh(self) -> JobMetadata:
         """With all its attempts again."""
-        note = self.ended()._replace(attempt=0, counted=0, lost=0, interrupted=0)
-        return note._replace(buried_after=0, traceback="")
+        metadata = self.ended()._replace(attempt=0, counted=0, lost=0, interrupted=0)
+        return metadata._replace(buried_after=0, traceback="")
 
 
-def read_note(value: bytes) -> Note:
-    """Leaves out what it does not understand: a damaged note must not stop the queue."""
+def read_metadata(value: bytes) -> JobMetadata:
+    """Leaves out what it does not understand: damaged metadata must not stop the queue."""
     try:
         fields = json.loads(value).items() if value else ()
     except ValueError, AttributeError, RecursionError:
-        return Note()
-    usual = Note._field_defaults
-    return Note(**{k: v for k, v in fields if k in usual and type(v) is type(usual[k])})
+        return JobMetadata()
+    usual = JobMetadata._field_defaults
+    return JobMetadata(**{k: v for k, v in fields if k in usual and type(v) is type(usual[k])})
