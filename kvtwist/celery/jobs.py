@@ -108,7 +108,7 @@ class Jobs:
         self._soon(self._feed.retry, attempt)
 
     def dead_letter(self, attempt: Attempt, cause: BaseException | str) -> None:
-        log.error("%s becomes a dead letter: %s", attempt.source.name_job(attempt.place), cause)
+        log.error("%s becomes a dead letter: %s", attempt.source.name_job(attempt.sort_key), cause)
         self._soon(self._feed.dead_letter, attempt, cause)
 
     def close(self) -> None:

@@ -47,7 +47,7 @@ class SlotTests(SynchronousTestCase):
     def setUp(self):
         self.loop, self.clock, source = asyncio.new_event_loop(), Clock(), Mock()
         self.addCleanup(self.loop.close)
-        source.kv.reactor, source.whole.places, self.log = self.clock, b"q", source.kv.links.log
+        source.kv.reactor, source.whole.sort_keys, self.log = self.clock, b"q", source.kv.links.log
         self.patch(parent, "STARTING_MAX", 1)
         self.pool = parent.ProcessPool(source, 30, inf)
         claim = Mock(fence=None, token=1, seconds_left=30)

@@ -40,9 +40,9 @@ from kvtwist.client.queues.model.layout import (
     TIMED,
     Layout,
     due_seconds,
-    first_place,
-    place_of,
+    first_sort_key,
     shown,
+    sort_key_of,
 )
 from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.spans import JobSpan, JobTracer, begin_span
@@ -61,7 +61,7 @@ class _NewJob:
     source: Source
     wanted: Enqueue
     stored_id: bytes
-    place: bytes
+    sort_key: bytes
     delay_seconds: float
     exists: bool = False
     span: JobSpan | None = None
@@ -73,7 +73,7 @@ class _NewJob:
 
     def puts(self, with_trace: bool) -> list[Put]:
         source, seconds = self.source, self.delay_seconds
-        due_at = 0.0 if self.wanted._due_seconds is None else due_seconds(self.place)
+        due_at = 0.0 if self.wanted._due_seconds is None else due_seconds(self.sort_key)
         metadata = JobMetadata(put_at=source.seconds(), due_at=due_at) if seconds else None
         trace_metadata = []
         if with_trace and self.span is not None and self.span.context[0]:
@@ -83,18 +83,18 @@ class _NewJob:
             )
             if metadata is None:  # it has only the trace, so it expires as a hint does
                 trace_metadata = [
-                    Put(source.layout.key(self.place, METADATA), traced.encoded(), HINT_SECONDS)
+                    Put(source.layout.key(self.sort_key, METADATA), traced.encoded(), HINT_SECONDS)
                 ]
             else:
                 metadata = traced
-        job, *others = source.layout.enter(self.place, metadata, seconds)
+        job, *others = source.layout.enter(self.sort_key, metadata, seconds)
         if self.wanted._is_once or self.put_digest:
             said = JobMetadata(is_once=self.wanted._is_once, put_digest=self.put_digest)
             job = Put(job.key, said.encoded())
         return _whole([Put(self.data, self.wanted.value), job, *others, *trace_metadata])
 
     def hints(self) -> list[Put]:
-        return _whole(self.source.layout.hints(self.place, self.delay_seconds))
+        return _whole(self.source.layout.hints(self.sort_key, self.delay_seconds))
 
 
 def generated_id(stamp_us: int) -> bytes:
@@ -120,10 +120,10 @@ def _send_spans(tracer: JobTracer, jobs: Sequence[_NewJob]) -> list[JobSpan]:
 
 
 async def _send_hints(root: KV, jobs: Sequence[_NewJob], end_seconds: float) -> None:
-    """Write the hints of the jobs that are still at their first place."""
+    """Write the hints of the jobs that are still at their first sort key."""
     by_queue: dict[Layout, list[tuple[bytes, Put]]] = {}
     for job in jobs:
-        key = job.source.layout.key(job.place, JOB)
+        key = job.source.layout.key(job.sort_key, JOB)
         by_queue.setdefault(job.source.layout, []).extend((key, each) for each in job.hints())
     for hints in by_queue.values():
         for first in range(0, len(hints), HINTS_AT_ONCE):
@@ -142,15 +142,15 @@ def _whole(puts: list[Put]) -> list[Put]:
     return [WholePut(each.key, each.value, each.ttl_seconds) for each in puts]
 
 
-def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
-    """Return the place and the delay of a job that is due at this Unix time."""
+def _sort_key_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
+    """Return the sort key and the delay of a job that is due at this Unix time."""
     earliest, _ = source.known.clock.bounds(source.kv)
     seconds = max(0.0, due_at - earliest)
     if seconds > TTL_SECONDS_MAX:
         raise ValueError(f"due_at is at most {TTL_SECONDS_MAX:,} seconds from now")
     if seconds:
-        return place_of(int(due_at * 1e6) + 1 | TIMED, stored_id), seconds
-    return source.new_place(stored_id), 0.0
+        return sort_key_of(int(due_at * 1e6) + 1 | TIMED, stored_id), seconds
+    return source.new_sort_key(stored_id), 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,13 +214,13 @@ class Commit:
         stamp_us = source.known.clock.stamp_us(root)
         stored_id = wanted._stored_id or generated_id(stamp_us)
         if due_at is not None:
-            place, seconds = _place_at(source, stored_id, due_at)
+            sort_key, seconds = _sort_key_at(source, stored_id, due_at)
         elif seconds or wanted._stored_id:
-            place = source.new_place(stored_id, seconds)
+            sort_key = source.new_sort_key(stored_id, seconds)
         else:
-            place = first_place(stored_id)
+            sort_key = first_sort_key(stored_id)
         digest = self.put_digest if wanted is self.needed else ""
-        return _NewJob(source, wanted, stored_id, place, seconds, put_digest=digest)
+        return _NewJob(source, wanted, stored_id, sort_key, seconds, put_digest=digest)
 
     async def _send(
         self, kind: Kind, jobs: Sequence[_NewJob], end_seconds: float

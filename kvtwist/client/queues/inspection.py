@@ -15,7 +15,7 @@ from kvtwist.client.queues.model.layout import (
     Entry,
     Layout,
     due_seconds,
-    first_place,
+    first_sort_key,
     id_of,
     prefix_of,
     shown,
@@ -95,9 +95,9 @@ class Found(NamedTuple):
     entry: Entry
 
 
-async def entries(kv: KV, layout: Layout, place: bytes = b"") -> AsyncGenerator[Entry]:
-    """All jobs, or the one at *place*. A transaction in doubt counts as not yet done."""
-    prefix, carried = layout.places + place, list[Item]()
+async def entries(kv: KV, layout: Layout, sort_key: bytes = b"") -> AsyncGenerator[Entry]:
+    """All jobs, or the one at *sort_key*. A transaction in doubt counts as not yet done."""
+    prefix, carried = layout.sort_keys + sort_key, list[Item]()
     start: bytes | None = prefix
     while start is not None:
         page = await kv.peek(prefix, start, PAGE_KEYS)
@@ -117,7 +117,7 @@ async def _entries_backwards(kv: KV, layout: Layout) -> AsyncGenerator[Entry]:
     """All jobs, from the last one. Unlike `entries`, it waits for transactions in doubt."""
     end, carried, is_end = None, list[Item](), False
     while not is_end:
-        scan = kv.scan(layout.places, end=end, limit=PAGE_KEYS, reverse=True)
+        scan = kv.scan(layout.sort_keys, end=end, limit=PAGE_KEYS, reverse=True)
         page = [each async for each in scan]
         is_end, end = len(page) < PAGE_KEYS, page[-1].key if page else None
         found, carried = layout.whole_entries(carried + page, is_end)
@@ -143,10 +143,11 @@ async def listed(
     return await _described(source, chosen)
 
 
-async def places(source: Source) -> AsyncGenerator[tuple[Layout, bytes]]:
-    """Yield the places of all jobs and dead letters. A job that moves meanwhile may come twice."""
+async def sort_keys(source: Source) -> AsyncGenerator[tuple[Layout, bytes]]:
+    """Yield the sort keys of all jobs and dead letters. A job that moves meanwhile may come
+    twice."""
     async for found in _all(source, None):
-        yield found.layout, found.entry.place
+        yield found.layout, found.entry.sort_key
 
 
 async def described(source: Source, stored_id: bytes) -> JobInfo | None:
@@ -162,10 +163,10 @@ async def located(source: Source, stored_id: bytes) -> Found | None:
     searches, missed = 0, b""
     while searches < PASSES and await version_of_value(source, stored_id):
         hint = await kv.get(layout.hint(stored_id))
-        place = hint.value[:1000] if hint and hint.value else first_place(stored_id)
-        if place != missed:  # after a miss, it looks whether the job has just moved or left
-            found = await _search(kv, _parts(Layout(layout.prefix)), place, stored_id)
-            missed = place
+        sort_key = hint.value[:1000] if hint and hint.value else first_sort_key(stored_id)
+        if sort_key != missed:  # after a miss, it looks whether the job has just moved or left
+            found = await _search(kv, _parts(Layout(layout.prefix)), sort_key, stored_id)
+            missed = sort_key
         else:
             found = await _search(kv, _parts(layout)[::-1], b"", stored_id)
             searches += 1
@@ -174,11 +175,11 @@ async def located(source: Source, stored_id: bytes) -> Found | None:
     return None
 
 
-async def _search(kv: KV, parts: list[Layout], place: bytes, stored_id: bytes) -> Found | None:
+async def _search(kv: KV, parts: list[Layout], sort_key: bytes, stored_id: bytes) -> Found | None:
     for part in parts:
-        async with aclosing(entries(kv, part, place)) as jobs:
+        async with aclosing(entries(kv, part, sort_key)) as jobs:
             async for entry in jobs:
-                if id_of(entry.place) == stored_id:
+                if id_of(entry.sort_key) == stored_id:
                     return Found(part, entry)
     return None
 
@@ -246,8 +247,8 @@ async def _all(
 
 
 async def _described(source: Source, jobs: list[Found]) -> list[JobInfo]:
-    layout, ids = source.layout, [id_of(each.entry.place) for each in jobs]
-    running = [id_of(each.entry.place) for each in jobs if each.entry.is_claimed]
+    layout, ids = source.layout, [id_of(each.entry.sort_key) for each in jobs]
+    running = [id_of(each.entry.sort_key) for each in jobs if each.entry.is_claimed]
     records = await source.kv.get_many([*map(layout.data, ids), *map(layout.progress, running)])
     infos = []
     for found, stored_id in zip(jobs, ids, strict=True):
@@ -265,14 +266,14 @@ def _info(source: Source, found: Found, value: bytes) -> JobInfo:
     else:
         metadata = after_crash(metadata, entry.attempts, source.policy, 0.0)
     info = JobInfo(
-        shown(id_of(entry.place)),
+        shown(id_of(entry.sort_key)),
         state_of(source, found),
         value,
         metadata.buried_after or entry.attempts,
         _text(metadata.error),
         _text(metadata.worker),
         _time(metadata.put_at),
-        round(due_seconds(entry.place), 3),
+        round(due_seconds(entry.sort_key), 3),
         _time(metadata.started_at),
         _time(metadata.failed_at),
     )

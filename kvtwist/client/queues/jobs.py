@@ -60,7 +60,7 @@ class ClaimedJob(HeldLock):
         For a job of a schedule, this is its scheduled time, in every attempt. For any other job, it
         is the time from which this attempt could begin, as in `JobInfo`.
         """
-        seconds = min(due_seconds(self._attempt.place), YEAR_10000_SECONDS - 1)
+        seconds = min(due_seconds(self._attempt.sort_key), YEAR_10000_SECONDS - 1)
         return time_of_job(self.id) or datetime.fromtimestamp(round(seconds, 3), UTC)
 
     def __repr__(self) -> str:
@@ -101,7 +101,7 @@ class Job(ClaimedJob):
         if result is not None:
             if not checked_delay(result_ttl_seconds, "result_ttl_seconds"):
                 raise ValueError(f"result_ttl_seconds is more than 0, not {result_ttl_seconds}")
-            key = attempt.source.layout.result(id_of(attempt.place))
+            key = attempt.source.layout.result(id_of(attempt.sort_key))
             put = Put(key, checked_bytes("result", result), result_ttl_seconds)
         return attempt.done(Removal(operations, conditions, put), self._limit(wait_seconds))
 

@@ -19,8 +19,8 @@ from kvtwist.client.queues.model.layout import (
     INDEX_TTL_SECONDS,
     Layout,
     id_of,
-    place_of,
     shown,
+    sort_key_of,
 )
 from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.policy import Policy
@@ -75,21 +75,21 @@ class Source(NamedTuple):
             return self.policy._replace(attempts_max=1, strict_attempts=True)
         return self.policy
 
-    def name_job(self, place: bytes) -> str:
-        """Name the job at *place*, for errors."""
-        return f"the job {shown(id_of(place))!r} of {self.what}"
+    def name_job(self, sort_key: bytes) -> str:
+        """Name the job at *sort_key*, for errors."""
+        return f"the job {shown(id_of(sort_key))!r} of {self.what}"
 
     def seconds(self) -> float:
         """The cluster's probable time, to the millisecond."""
         return round(self.known.clock.seconds(self.kv), 3)
 
     async def read_clock(self, is_exact: bool = False) -> None:
-        """Read the cluster's clock, which `new_place` needs. For a delay it must be exact."""
+        """Read the cluster's clock, which `new_sort_key` needs. For a delay it must be exact."""
         age_seconds = DELAY_AGE_SECONDS if is_exact else AGE_SECONDS
         await self.known.clock.read(self.kv, self.layout.prefix, age_seconds)
 
-    def new_place(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:
-        return place_of(self.known.clock.due_us(self.kv, delay_seconds), stored_id)
+    def new_sort_key(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:
+        return sort_key_of(self.known.clock.due_us(self.kv, delay_seconds), stored_id)
 
     def register(self) -> Deferred[object]:
         """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
@@ -125,7 +125,9 @@ class Source(NamedTuple):
 def known_queue(kv: KV, whole: Layout) -> Known:
     """Return what the client remembers of a queue."""
     queues: dict[bytes, Known] = kv.caches.setdefault(Known, {})
-    known = queues[whole.places] = queues.pop(whole.places) if whole.places in queues else Known()
+    known = queues[whole.sort_keys] = (
+        queues.pop(whole.sort_keys) if whole.sort_keys in queues else Known()
+    )
     if len(queues) > QUEUES_MAX:
         del queues[next(iter(queues))]
     return known

@@ -53,7 +53,7 @@ class Child:
 
     def __init__(self, consumers: Sequence[Consumer]) -> None:
         descriptor, orders, queue = command_line.CHILD.split()
-        own = [each for each in consumers if each.queue._whole.places.hex() == queue]
+        own = [each for each in consumers if each.queue._whole.sort_keys.hex() == queue]
         if not own:
             raise ConfigurationError("the application no longer has this queue: restart the worker")
         self._consumer = own[0]
@@ -148,7 +148,8 @@ class Child:
         with suppress(LockLost):  # the worker has given the job up meanwhile
             if error is not None:
                 subject = (
-                    f"{attempt.source.name_job(attempt.place)}, attempt {attempt.metadata.attempt},"
+                    f"{attempt.source.name_job(attempt.sort_key)}, "
+                    f"attempt {attempt.metadata.attempt},"
                 )
                 if self._worker.is_killed:
                     stack = stacks.of_error(error.__cause__ or error)

@@ -214,7 +214,13 @@ class _Child(asyncio.Protocol):
     def start(self, attempt: Attempt) -> Running:
         self.jobs += 1
         self.attempt, self._result, claim = attempt, Deferred(), attempt.claim
-        job = self.jobs, attempt.place, attempt.metadata.attempt, attempt.value, attempt.first_put
+        job = (
+            self.jobs,
+            attempt.sort_key,
+            attempt.metadata.attempt,
+            attempt.value,
+            attempt.first_put,
+        )
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
         return Running(self._result, self.kill, stack=self._stack_at_kill, is_child=True)
@@ -251,7 +257,7 @@ class _Child(asyncio.Protocol):
             theirs.callback(os.close, report)
             self._orders = Orders(writing, job_guard.slot_order(command_line.COMMAND, term_seconds))
             ours.callback(self._orders.close)
-            about = f"{jobs.fileno()} {watched} {self._source.whole.places.hex()}"
+            about = f"{jobs.fileno()} {watched} {self._source.whole.sort_keys.hex()}"
             self._guard = job_guard.launch(
                 orders,
                 report,

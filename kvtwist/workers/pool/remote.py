@@ -1,4 +1,4 @@
-"""What a `Job` in a child has in place of the worker's `Attempt` and `Claim`."""
+"""What a `Job` in a child has in sort key of the worker's `Attempt` and `Claim`."""
 
 from __future__ import annotations
 
@@ -127,12 +127,12 @@ class RemoteAttempt:
     def __init__(
         self, worker: WorkerConnection, loop: asyncio.AbstractEventLoop, source: Source, job: Any
     ) -> None:
-        self._number, self.place, attempt, self.value, self.first_put, *lease = job
+        self._number, self.sort_key, attempt, self.value, self.first_put, *lease = job
         self._fence, self.token, end, trace = lease
         tracer = source.kv.links.on_call
         self.span = tracer._remote_span(trace) if trace and isinstance(tracer, JobTracer) else None
         self.source, self.kv, self.claim = source, source.kv, self
-        self.id, self.metadata = shown(id_of(self.place)), JobMetadata(attempt)
+        self.id, self.metadata = shown(id_of(self.sort_key)), JobMetadata(attempt)
         self._worker, self._loop = worker, loop
         self._end_seconds: float = end
         self._ask_at_seconds = seconds() + CHECK_SECONDS
@@ -217,4 +217,4 @@ class RemoteAttempt:
         return self._worker.call(self._number, name, *arguments)[1].result()
 
     def _loss(self, reason: str) -> LockLost:
-        return LockLost(f"{self.source.name_job(self.place)} is lost: {reason}")
+        return LockLost(f"{self.source.name_job(self.sort_key)} is lost: {reason}")

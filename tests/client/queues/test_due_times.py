@@ -6,7 +6,7 @@ from twisted.internet.defer import gatherResults
 
 from kvtwist.client.kv.kv import KV
 from kvtwist.client.queues.finding import finder
-from kvtwist.client.queues.model.layout import TIMED, Layout, place_of
+from kvtwist.client.queues.model.layout import TIMED, Layout, sort_key_of
 from tests.client.queues.case import QueueCase
 from tests.client.recipes.case import simulated, start, together
 
@@ -76,10 +76,10 @@ class DueTests(ClockCase):
 
     @simulated
     async def test_the_delay_of_a_job_without_metadata_is_its_ttl(self):
-        """Its producer's clock was behind, and its place happens to look timed."""
-        began, place = self.now, place_of(TIMED, b"01")
-        await self.kv.put(LAYOUT.key(place, b"claim"), "", ttl_seconds=5)
-        await self.kv.put_many({LAYOUT.key(place, b"job"): "0", LAYOUT.data(b"01"): ""})
+        """Its producer's clock was behind, and its sort key happens to look timed."""
+        began, sort_key = self.now, sort_key_of(TIMED, b"01")
+        await self.kv.put(LAYOUT.key(sort_key, b"claim"), "", ttl_seconds=5)
+        await self.kv.put_many({LAYOUT.key(sort_key, b"job"): "0", LAYOUT.data(b"01"): ""})
         self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
 
 

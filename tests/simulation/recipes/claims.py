@@ -32,7 +32,7 @@ def note_claims(patch: Patch, program_of: Callable[[KV], Any]) -> None:
             if (program := program_of(source.kv)) is None:
                 return await before(source, entry, metadata, *more)
             name = program.new_name()
-            program.note("claim", name, shown(id_of(entry.place)), metadata.lost >= SUSPECT_LOST)
+            program.note("claim", name, shown(id_of(entry.sort_key)), metadata.lost >= SUSPECT_LOST)
             try:
                 job = await before(source, entry, metadata, *more)
             except ConditionsFailed:

@@ -52,8 +52,8 @@ class Deploys:
         """Note the unfinished jobs of `EXCLUSIVE`. One page of one partition is a snapshot."""
         await self._program.pause(1.0)
         layout, _ = checked_queue(QUEUE, None, None)
-        items = [each async for each in self._program.kv.scan(layout.places)]
-        ids = [shown(id_of(each.place)) for each in layout.whole_entries(items, True)[0]]
+        items = [each async for each in self._program.kv.scan(layout.sort_keys)]
+        ids = [shown(id_of(each.sort_key)) for each in layout.whole_entries(items, True)[0]]
         self._note("unfinished", "", [each for each in ids if EXCLUSIVE in each])
 
     async def work(self) -> None:

@@ -75,7 +75,7 @@ def short_delay(patch: Patch) -> None:
     def made(before: Any) -> Any:
         return lambda self, stored_id, seconds=0: before(self, stored_id, 0.8 * seconds)
 
-    patch.replace(Source, "new_place", made)
+    patch.replace(Source, "new_sort_key", made)
 
 
 @MUTANTS.add
@@ -110,7 +110,7 @@ def watch_begins_late(patch: Patch) -> None:
     def made(before: Any) -> Any:
         async def _take_turn(self: Finder, context: Any, layout: Any, seconds: float) -> None:
             await pause_up_to(context, 0.5)
-            self._cursor = (await context.peek(layout.places, layout.places, 1)).cursor
+            self._cursor = (await context.peek(layout.sort_keys, layout.sort_keys, 1)).cursor
             await before(self, context, layout, seconds)
 
         return _take_turn
@@ -287,7 +287,7 @@ def dead_letter_ends_series(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         async def _commit(self: Scheduler, progress: Any, due: Any, when: Any) -> None:
-            dead = await self._source.kv.count(self._source.layout.dead.places)
+            dead = await self._source.kv.count(self._source.layout.dead.sort_keys)
             await before(self, progress, None if dead else due, when)
 
         return _commit
@@ -305,11 +305,11 @@ def scheduler_oversleeps(patch: Patch) -> None:
 def due_at_by_own_clock(patch: Patch) -> None:
     """A producer turns ``due_at`` into a delay by its own wall clock."""
 
-    def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
+    def _sort_key_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
         seconds = max(0.0, due_at - source.kv.wall_seconds())
-        return source.new_place(stored_id, seconds), seconds
+        return source.new_sort_key(stored_id, seconds), seconds
 
-    patch.replace(enqueue, "_place_at", instead(_place_at))
+    patch.replace(enqueue, "_sort_key_at", instead(_sort_key_at))
 
 
 @MUTANTS.add

@@ -163,18 +163,21 @@ class Scenario:
         began, wall = self.now(), self.wall_seconds() - abs(self.plan.node_error_seconds)
         items = [each async for each in kv.scan(layout.prefix)]
         values = {each.key: each.value.decode() for each in items}
-        places = [each for each in items if each.key.startswith(layout.places)]
-        jobs = [each for each in layout.whole_entries(places, True)[0] if each.job]
+        sort_keys = [each for each in items if each.key.startswith(layout.sort_keys)]
+        jobs = [each for each in layout.whole_entries(sort_keys, True)[0] if each.job]
         free = [
-            f"{each.place.decode()}@{each.job.version}"
+            f"{each.sort_key.decode()}@{each.job.version}"
             for each in jobs
             if not each.claim
             and not (
-                is_timed(each.place) and wall < due_seconds(each.place) < wall + WRONG_DUE_SECONDS
+                is_timed(each.sort_key)
+                and wall < due_seconds(each.sort_key) < wall + WRONG_DUE_SECONDS
             )
         ]
         self.note("free", queue, began, free)
-        new = [layout.data(id_of(each.place)) for each in jobs if not each.read_metadata().worker]
+        new = [
+            layout.data(id_of(each.sort_key)) for each in jobs if not each.read_metadata().worker
+        ]
         self.note("unclaimed", queue, began, [values[each] for each in new if each in values])
         return len(jobs)
 

@@ -68,10 +68,10 @@ class Attempt:
     _progress: ProgressWriter | None = None
     _is_span_over = _is_given_up = False
 
-    def __init__(self, source: Source, place: bytes, metadata: JobMetadata) -> None:
+    def __init__(self, source: Source, sort_key: bytes, metadata: JobMetadata) -> None:
         self.source = source
-        self.place = place
-        self.id = shown(id_of(place))
+        self.sort_key = sort_key
+        self.id = shown(id_of(sort_key))
         self.metadata = metadata
         self.policy = source.policy_of(metadata)
         self.state = State.CLAIMING
@@ -103,7 +103,7 @@ class Attempt:
 
     def claimed(self, claim: Claim, value: bytes) -> None:
         self.claim, self.value = claim, value
-        self.writes = JobWrites(self.source, self.source.layout, self.place, claim)
+        self.writes = JobWrites(self.source, self.source.layout, self.sort_key, claim)
         self.fire(Event.CLAIM)
 
     def begin(self) -> None:
@@ -130,7 +130,7 @@ class Attempt:
         if self.state is State.LEFT and not self._is_given_up:
             return succeed(None)  # the program has finished the job itself
         if self._progress is None:
-            key = self.source.layout.progress(id_of(self.place))
+            key = self.source.layout.progress(id_of(self.sort_key))
             self._progress = ProgressWriter(self.claim, key, self._progress_refused)
             self.writes.has_progress = True
         report = self._progress.report
@@ -235,7 +235,7 @@ class Attempt:
         if is_fixed or self.metadata.is_alone == is_alone:
             return
         self.metadata = self.metadata._replace(is_alone=is_alone)
-        put = Put(self.writes.layout.key(self.place, METADATA), self.metadata.encoded())
+        put = Put(self.writes.layout.key(self.sort_key, METADATA), self.metadata.encoded())
         writing = self.source.kv.batch(put, when=[self.claim.fence])
         writing.addErrback(_ignore, KvtwistError)
         # The job's own write may be a transaction in doubt, which must not hold up another job.
@@ -245,7 +245,7 @@ class Attempt:
     def _move(self, action: Action, cause: BaseException | str) -> Move:
         text = cause if isinstance(cause, str) else error_text(cause)
         policy, now_seconds = self.policy, self.source.seconds()
-        move = next_move(action, self.metadata, policy, text, now_seconds, id_of(self.place))
+        move = next_move(action, self.metadata, policy, text, now_seconds, id_of(self.sort_key))
         is_dead = move.is_dead or self.metadata.buried_after
         if is_dead and not move.metadata.traceback and not isinstance(cause, str):
             return move._replace(metadata=move.metadata._replace(traceback=traceback_text(cause)))

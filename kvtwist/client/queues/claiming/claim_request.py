@@ -38,9 +38,9 @@ class ClaimRequest:
 
         :raises ConditionsFailed: when another worker was faster.
         """
-        attempt, source, place = self.attempt, self.attempt.source, self.attempt.place
+        attempt, source, sort_key = self.attempt, self.attempt.source, self.attempt.sort_key
         kv, layout = source.kv, source.layout
-        began, data = kv.seconds(), layout.data(id_of(place))
+        began, data = kv.seconds(), layout.data(id_of(sort_key))
         try:
             results = await self._write_or_undo(Get(data))
             record = results[-1]
@@ -49,7 +49,7 @@ class ClaimRequest:
             results = await self._write_or_undo()
         fence = self._fence(results)
         if record is None:
-            deletes = (*layout.leave(place), *layout.cleanup(place), *self._undo_first_put())
+            deletes = (*layout.leave(sort_key), *layout.cleanup(sort_key), *self._undo_first_put())
             await kv.batch(*deletes, when=[fence])
             return
         if not is_in_time(kv, began, self.ttl_seconds):
@@ -57,7 +57,7 @@ class ClaimRequest:
             with suppress(KvtwistError):
                 await self._undo(results)
             raise Unavailable(f"claiming a job of {source.what} took as long as its ttl_seconds")
-        what = source.name_job(place)
+        what = source.name_job(sort_key)
         claim = Claim(attempt, kv, what, self._put(), results[0], fence, began)
         attempt.claimed(claim, record.value)
 
@@ -73,11 +73,14 @@ class ClaimRequest:
     async def _write(self, *reads: Get) -> tuple[Any, ...]:
         attempt, source, finished = self.attempt, self.attempt.source, self.finished
         layout, when = source.layout, [*self.when]
-        writes: list[Put | Delete] = [self._put(), *layout.enter(attempt.place, attempt.metadata)]
+        writes: list[Put | Delete] = [
+            self._put(),
+            *layout.enter(attempt.sort_key, attempt.metadata),
+        ]
         if attempt.first_put is not None:
             writes.append(attempt.first_put)
         if finished is not None:
-            writes += [*layout.remove(finished.place), *layout.cleanup(finished.place)]
+            writes += [*layout.remove(finished.sort_key), *layout.cleanup(finished.sort_key)]
             writes += finished.writes.progress_cleanup()
             when.append(finished.claim.fence)
         try:
@@ -95,7 +98,7 @@ class ClaimRequest:
         source = self.attempt.source
         writes: tuple[Put | Delete, ...] = (
             Delete(self._key(CLAIM)),
-            *source.layout.enter(self.attempt.place, self.before),
+            *source.layout.enter(self.attempt.sort_key, self.before),
             *self._undo_first_put(),
         )
         return source.kv.batch(*writes, when=[self._fence(results)])
@@ -110,4 +113,4 @@ class ClaimRequest:
         return Condition(self._key(JOB), results[1])
 
     def _key(self, kind: bytes) -> bytes:
-        return self.attempt.source.layout.key(self.attempt.place, kind)
+        return self.attempt.source.layout.key(self.attempt.sort_key, kind)

@@ -58,13 +58,13 @@ class JobWrites:
 
     source: Source
     layout: Layout
-    place: bytes
+    sort_key: bytes
     claim: Claim
     unanswered: int = 0
     has_progress: bool = False
 
     def progress_cleanup(self) -> list[Delete]:
-        return [Delete(self.layout.progress(id_of(self.place)))] if self.has_progress else []
+        return [Delete(self.layout.progress(id_of(self.sort_key)))] if self.has_progress else []
 
     def send(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:
         """Repeat *write* during an outage, and return the results of its operations.
@@ -120,8 +120,8 @@ class JobWrites:
         if isinstance(write, Move):
             own, cleanup = await self._moving(write), []
         else:
-            own = [*self.layout.remove(self.place), *([result] if result else [])]
-            cleanup = self.layout.cleanup(self.place, keeps_result=result is not None)
+            own = [*self.layout.remove(self.sort_key), *([result] if result else [])]
+            cleanup = self.layout.cleanup(self.sort_key, keeps_result=result is not None)
         cleanup += self.progress_cleanup()
         seconds = min(max(WRITE_SECONDS, kv.timeout_seconds), end_seconds - kv.seconds())
         kv = kv.with_timeout(seconds)
@@ -130,12 +130,12 @@ class JobWrites:
         return await commit.send("transaction" if operations or when else "batch")
 
     async def _moving(self, move: Move) -> list[Put | Delete]:
-        source, place, seconds = self.source, self.place, move.pause_seconds
+        source, sort_key, seconds = self.source, self.sort_key, move.pause_seconds
         if move.is_dead:
-            return self.layout.dead_letter(place, move.metadata)
+            return self.layout.dead_letter(sort_key, move.metadata)
         await source.read_clock(seconds > 0)
-        later = source.new_place(id_of(place), seconds)
-        return self.layout.move(place, source.layout, later, move.metadata, seconds)
+        later = source.new_sort_key(id_of(sort_key), seconds)
+        return self.layout.move(sort_key, source.layout, later, move.metadata, seconds)
 
     async def _find_in_dead_letters(self) -> bool:
         """Whether another worker has taken this attempt for a crash, and made the job a dead
@@ -143,8 +143,8 @@ class JobWrites:
         dead, claim = self.layout.dead, self.claim
         if self.layout == dead:
             return False
-        key, kv = dead.key(self.place, JOB), self.source.kv
-        job, record = await kv.batch(Get(key), Get(dead.key(self.place, METADATA)))
+        key, kv = dead.key(self.sort_key, JOB), self.source.kv
+        job, record = await kv.batch(Get(key), Get(dead.key(self.sort_key, METADATA)))
         metadata = read_metadata(record.value if record else b"")
         if (
             job is None
@@ -161,4 +161,4 @@ class JobWrites:
 
     @property
     def _what(self) -> str:
-        return self.source.name_job(self.place)
+        return self.source.name_job(self.sort_key)

@@ -31,12 +31,13 @@ def is_delayed(entry: Entry, now_seconds: float) -> bool:
     """Whether a job must still wait: like `Entry.waits`, unless its due time has proved wrong.
 
     That the empty claim is gone proves nothing by itself, since a copy in progress may lack it. The
-    metadata must confirm it: by its own TTL, by a run at this place, or by being from the future.
+    metadata must confirm it: by its own TTL, by a run at this sort key, or by being from the
+    future.
     """
     is_waiting = entry.waits(now_seconds)
     if not is_waiting or entry.metadata is None or entry.has_delay:
         return is_waiting
-    metadata, due = entry.read_metadata(), due_seconds(entry.place)
+    metadata, due = entry.read_metadata(), due_seconds(entry.sort_key)
     if metadata.due_at == due and not metadata.worker:  # it has never run
         return True
     written_at = max(metadata.put_at, metadata.started_at, metadata.failed_at)
@@ -95,8 +96,8 @@ class ClusterClock:
         return self._stamp_us
 
     def due_us(self, kv: KV, delay_seconds: float) -> int:
-        """The time for a new place. If the nodes disagree by more than the delay, it is not timed:
-        an outage postpones a TTL by less than their error would."""
+        """The time for a new sort key. If the nodes disagree by more than the delay, it is not
+        timed: an outage postpones a TTL by less than their error would."""
         if delay_seconds:
             low, high = self.bounds(kv)
             if high - low <= max(STEP_SECONDS, delay_seconds):

@@ -10,8 +10,8 @@
    clock may have placed a free job behind them.
 
 **Invariant:** a free job is at or after ``_start``, or is being claimed by this client, or has a
-change after ``_cursor``, or is at or after the place of ``_reminder``, or another client knows it,
-or it is behind delayed jobs, where ``_sweep`` will reach it.
+change after ``_cursor``, or is at or after the sort key of ``_reminder``, or another client knows
+it, or it is behind delayed jobs, where ``_sweep`` will reach it.
 """
 
 from __future__ import annotations
@@ -123,13 +123,13 @@ class Finder:
 
     async def has_job_behind_delayed(self, where: Where) -> bool:
         """Read all delayed jobs now. If a free job is among them, the next `find` begins there."""
-        place = None if self._sweep == NEVER else b""
-        while place is not None:
+        sort_key = None if self._sweep == NEVER else b""
+        while sort_key is not None:
             survey = self._survey(where)
-            if free := await survey.free_jobs(place, PAGE_KEYS // 2):
-                self._sweep = Reminder(-inf, free[0].place)
+            if free := await survey.free_jobs(sort_key, PAGE_KEYS // 2):
+                self._sweep = Reminder(-inf, free[0].sort_key)
                 return True
-            place = survey.unread
+            sort_key = survey.unread
         return False
 
     async def find(self, where: Where, end_seconds: float, is_patient: bool) -> Entry | None:
@@ -151,12 +151,12 @@ class Finder:
         if not (is_patient and self._is_idle):
             return await self._search(where) or await self._search(where, from_head=True)
         if self._heard_seconds < end_seconds:  # an outage must not look like an empty queue
-            await kv.get(where.layout.places)
+            await kv.get(where.layout.sort_keys)
         return None
 
-    def tried(self, kv: KV, place: bytes, is_claimed: bool | None) -> None:
+    def tried(self, kv: KV, sort_key: bytes, is_claimed: bool | None) -> None:
         """:param is_claimed: ``None`` if the job may still be free."""
-        self._claiming.pop(place, None)
+        self._claiming.pop(sort_key, None)
         if is_claimed:
             self._misses //= 2
             self._wake()
@@ -165,7 +165,7 @@ class Finder:
         if is_claimed is not None:
             self._scan_ranges = min(SCAN_RANGES_MAX, 2 * self._scan_ranges + 1)
             self._step_back(kv)
-        self._announce(place)  # it may have come back while scans left it out
+        self._announce(sort_key)  # it may have come back while scans left it out
 
     def _step_back(self, kv: KV) -> None:
         """Once for each run, however many of its claims are lost."""
@@ -175,9 +175,9 @@ class Finder:
             self._backoff_end_seconds = now + kv.random() * backoff(misses, *pauses)
             self._misses, self._has_lost = min(MISSES_MAX, misses + 1), True
 
-    def _announce(self, place: bytes) -> None:
-        """There may be free jobs from *place* on."""
-        self._start = place if self._start is None else min(self._start, place)
+    def _announce(self, sort_key: bytes) -> None:
+        """There may be free jobs from *sort_key* on."""
+        self._start = sort_key if self._start is None else min(self._start, sort_key)
         self._is_idle = False
         self._wake()
 
@@ -191,7 +191,7 @@ class Finder:
             self._run.clear()
         if not self._run:
             return None
-        self._claiming[self._run[0].place] = None
+        self._claiming[self._run[0].sort_key] = None
         return self._run.popleft()
 
     async def _has_turn(self, kv: KV, end_seconds: float) -> bool:
@@ -226,21 +226,21 @@ class Finder:
         if kv.seconds() < sweep.seconds or self._start is not None:
             return None
         next_seconds = kv.seconds() + RECHECK_SECONDS
-        self._sweep = Reminder(next_seconds, sweep.place)
+        self._sweep = Reminder(next_seconds, sweep.sort_key)
         survey = self._survey(where)
-        if free := await survey.free_jobs(sweep.place, PAGE_KEYS // 2):
-            self._sweep = Reminder(sweep.seconds, free[0].place)
-            return self._begin_run(kv, free, free[0].place)
+        if free := await survey.free_jobs(sweep.sort_key, PAGE_KEYS // 2):
+            self._sweep = Reminder(sweep.seconds, free[0].sort_key)
+            return self._begin_run(kv, free, free[0].sort_key)
         # The next pass begins at the first delayed job.
-        place = survey.unread or self._reminder.place
-        self._sweep = NEVER if place == NEVER.place else Reminder(next_seconds, place)
+        sort_key = survey.unread or self._reminder.sort_key
+        self._sweep = NEVER if sort_key == NEVER.sort_key else Reminder(next_seconds, sort_key)
         return None
 
     async def _scan(self, where: Where, from_head: bool) -> Entry | None:
         kv, began = where.kv, where.kv.seconds()
         if began >= self._reminder.seconds:
-            place, self._reminder = self._reminder.place, NEVER
-            self._announce(place)
+            sort_key, self._reminder = self._reminder.sort_key, NEVER
+            self._announce(sort_key)
         from_head = from_head or began >= min(self._head_seconds, self._audit_seconds)
         start, self._start = b"" if from_head else self._start, None
         if start is None:
@@ -261,7 +261,7 @@ class Finder:
         self._is_short = len(free) < SCAN_RANGE_JOBS
         if skipped >= len(free):
             skipped = int(kv.random() * len(free))
-        first = free[0].place
+        first = free[0].sort_key
         if from_head and free[0].attempts:  # it has come back, and would wait for a low scan range
             free, skipped = [free[0], *free[max(1, skipped) :]], 0
         return self._begin_run(kv, free[skipped:], first)
@@ -272,11 +272,11 @@ class Finder:
         return Survey(*where, claiming, self.unanswered, self._passed)
 
     def _begin_run(self, kv: KV, run: list[Entry], first: bytes) -> Entry:
-        """:param first: the place at which the next scan goes on."""
+        """:param first: the sort key at which the next scan goes on."""
         self._run, self._has_lost = deque(run), False
         self._scan_ranges = max(1.0, 0.75 * self._scan_ranges)
         self._run_seconds = kv.seconds() + FRESH_SECONDS
-        self._claiming[self._run[0].place] = None
+        self._claiming[self._run[0].sort_key] = None
         entry = self._run.popleft()
         self._announce(first)
         return entry
@@ -325,7 +325,7 @@ class Finder:
         seconds = min(TURN_SECONDS, max(0.0, until_seconds - kv.seconds()))
         self._is_idle = True
         try:
-            turn = await kv.take_turn(layout.places, self._cursor, seconds)
+            turn = await kv.take_turn(layout.sort_keys, self._cursor, seconds)
         except CancelledError:
             raise
         except Exception as error:  # delays have stood still, and the history may be gone
@@ -338,27 +338,27 @@ class Finder:
         if turn.has_skipped:
             audit_seconds = now + AUDIT_SECONDS * (1 + kv.random())
             self._audit_seconds = min(self._audit_seconds, audit_seconds)
-        if places := _perhaps_free(layout, turn.changes):
+        if sort_keys := _perhaps_free(layout, turn.changes):
             self._waiting = None
-            self._announce(min(places))
+            self._announce(min(sort_keys))
 
 
 def _perhaps_free(layout: Layout, changes: Iterable[Change]) -> list[bytes]:
-    """The places that have changed, unless their job has left or has a worker. A delayed job with a
-    worker counts too: those behind it may be due, which is no change."""
+    """The sort keys that have changed, unless their job has left or has a worker. A delayed job
+    with a worker counts too: those behind it may be due, which is no change."""
     gone: dict[bytes, bool] = {}
     claimed: dict[bytes, bool] = {}
     for change in changes:
-        place, kind = layout.parse(change.key)
+        sort_key, kind = layout.parse(change.key)
         if kind == JOB:
-            gone[place] = change.kind != "put"
+            gone[sort_key] = change.kind != "put"
         elif kind == CLAIM:
-            claimed[place] = change.value != b"" and not is_timed(place)
+            claimed[sort_key] = change.value != b"" and not is_timed(sort_key)
     return [each for each in {*gone, *claimed} if not gone.get(each) and not claimed.get(each)]
 
 
-def _before(place: bytes) -> bytes:
-    return place and b"%016x" % max(0, int((due_seconds(place) - LOOK_BACK_SECONDS) * 1e6))
+def _before(sort_key: bytes) -> bytes:
+    return sort_key and b"%016x" % max(0, int((due_seconds(sort_key) - LOOK_BACK_SECONDS) * 1e6))
 
 
 def _until(kv: KV, end_seconds: float, work: Deferred[Any]) -> Deferred[Any]:

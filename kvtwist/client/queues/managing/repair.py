@@ -14,7 +14,7 @@ from kvtwist.client.queues.inspection import (
     Found,
     entries,
     located,
-    places,
+    sort_keys,
     state_of,
     version_of_value,
 )
@@ -71,8 +71,8 @@ async def retry_all(source: Source) -> int:
     moved = set[bytes]()
     try:
         async for entry in entries(source.kv, dead):
-            if id_of(entry.place) not in moved and not entry.is_claimed:
-                moved.add(id_of(entry.place))
+            if id_of(entry.sort_key) not in moved and not entry.is_claimed:
+                moved.add(id_of(entry.sort_key))
                 jobs.append(Found(dead, entry))
             if len(jobs) == AT_ONCE:
                 await _move_in_parts(source, jobs, counts)
@@ -96,7 +96,7 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
         deletes = [*map(Delete, keys)]
         when = [Condition(data, version)]
         if found is not None and found.entry.job is not None:
-            deletes = _deletes(found.layout, found.entry.place)
+            deletes = _deletes(found.layout, found.entry.sort_key)
             when.append(Condition(found.entry.job.key, None))
         # A new job with this id may replace the hint before a waiter has read it.
         lasting = Put(source.layout.cancelled(stored_id), b"%d" % version, CANCELLED_SECONDS)
@@ -117,8 +117,8 @@ async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]
     :raises NotDone: only if no job was cancelled; else `OutcomeUnknown`.
     """
     by_id = dict[bytes, tuple[Layout, bytes]]()
-    async for layout, place in places(source):
-        by_id[id_of(place)] = layout, place
+    async for layout, sort_key in sort_keys(source):
+        by_id[id_of(sort_key)] = layout, sort_key
         if not len(by_id) % REPORT_JOBS:
             report(0, len(by_id))
     return await _cancel_listed(source, by_id, report, warn, source.layout != source.layout.dead)
@@ -127,7 +127,9 @@ async def cancel_all(source: Source, report: Report, warn: Callable[[str], None]
 async def purge(source: Source) -> int:
     """Like `cancel_all`, for the jobs that are waiting or delayed now."""
     layout, free = source.layout, entries(source.kv, source.layout)
-    by_id = {id_of(each.place): (layout, each.place) async for each in free if not each.is_claimed}
+    by_id = {
+        id_of(each.sort_key): (layout, each.sort_key) async for each in free if not each.is_claimed
+    }
     return await _cancel_listed(source, by_id, lambda *_: None, lambda _: None, False)
 
 
@@ -171,9 +173,9 @@ def _batches(
     jobs: Iterable[tuple[Layout, bytes]], sizes: Mapping[bytes, int]
 ) -> Iterator[list[tuple[Layout, bytes]]]:
     batch, size_bytes = [], 0
-    for layout, place in jobs:
-        batch.append((layout, place))
-        size_bytes += sizes.get(id_of(place), 0)
+    for layout, sort_key in jobs:
+        batch.append((layout, sort_key))
+        size_bytes += sizes.get(id_of(sort_key), 0)
         if len(batch) == CANCELS_AT_ONCE or size_bytes >= BATCH_BYTES:
             yield batch
             batch, size_bytes = [], 0
@@ -186,7 +188,7 @@ class _Cancellation:
     """The state of one `cancel_all`.
 
     :ivar gone: the number of listed jobs that somebody else has finished or cancelled.
-    :ivar moved: the ids of the jobs that were no longer at their listed places.
+    :ivar moved: the ids of the jobs that were no longer at their listed sort keys.
     :ivar in_doubt: the number of batches that an attempt without an answer may have applied. Their
         jobs count as `gone`.
     """
@@ -216,29 +218,31 @@ class _Cancellation:
         await all_of(Deferred.fromCoroutine(take_steps()) for _ in range(in_flight))
 
     async def delete(self, jobs: Sequence[tuple[Layout, bytes]]) -> int:
-        """Cancel the *jobs* that are still at their places, and return their number.
+        """Cancel the *jobs* that are still at their sort keys, and return their number.
 
-        No place is used twice, so the conditions need no versions, and a claim fails no batch.
+        No sort key is used twice, so the conditions need no versions, and a claim fails no batch.
         """
         if not jobs or self.errors:
             return 0
-        keys = [(layout.key(place, JOB), layout.data(id_of(place))) for layout, place in jobs]
-        deletes = [each for layout, place in jobs for each in _deletes(layout, place)]
+        keys = [
+            (layout.key(sort_key, JOB), layout.data(id_of(sort_key))) for layout, sort_key in jobs
+        ]
+        deletes = [each for layout, sort_key in jobs for each in _deletes(layout, sort_key)]
         when = [Condition(key, None) for pair in keys for key in pair]
         try:
-            marks = [_mark(self.source, id_of(place)) for _, place in jobs]
+            marks = [_mark(self.source, id_of(sort_key)) for _, sort_key in jobs]
             await _write_marked(self.source, deletes, marks, when)
             self.cancelled += len(jobs)
             return len(jobs)
         except ConditionsFailed as error:
             missing, unchanged = {each.key for each in error.failures}, []
-            for (layout, place), (job, data) in zip(jobs, keys, strict=True):
+            for (layout, sort_key), (job, data) in zip(jobs, keys, strict=True):
                 if data in missing:
                     self.gone += 1
                 elif job in missing:
-                    self.moved.append(id_of(place))
+                    self.moved.append(id_of(sort_key))
                 else:
-                    unchanged.append((layout, place))
+                    unchanged.append((layout, sort_key))
             return await self.delete(unchanged)
         except (TooLarge, OutcomeUnknown) as error:
             is_unknown, half = isinstance(error, OutcomeUnknown), len(jobs) // 2
@@ -264,9 +268,13 @@ def _is_too_large(error: KvtwistError) -> bool:
     return isinstance(error.__cause__ if isinstance(error, OutcomeUnknown) else error, TooLarge)
 
 
-def _deletes(layout: Layout, place: bytes) -> list[Delete]:
-    """Return the writes that cancel the job at *place*."""
-    return [*layout.remove(place), *layout.cleanup(place), Delete(layout.progress(id_of(place)))]
+def _deletes(layout: Layout, sort_key: bytes) -> list[Delete]:
+    """Return the writes that cancel the job at *sort_key*."""
+    return [
+        *layout.remove(sort_key),
+        *layout.cleanup(sort_key),
+        Delete(layout.progress(id_of(sort_key))),
+    ]
 
 
 def _mark(source: Source, stored_id: bytes) -> Put:
@@ -323,6 +331,8 @@ async def _move(source: Source, jobs: Sequence[Found]) -> None:
         assert entry.job is not None
         metadata = after_crash(entry.read_metadata(), entry.attempts, source.policy, 0.0)
         metadata = metadata.afresh() if layout == layout.dead else metadata
-        writes += layout.move(entry.place, queue, source.new_place(id_of(entry.place)), metadata)
+        writes += layout.move(
+            entry.sort_key, queue, source.new_sort_key(id_of(entry.sort_key)), metadata
+        )
         when.append(Condition(entry.job.key, entry.job.version))
     await source.kv.batch(*writes, when=when)

@@ -52,13 +52,13 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
             async for entry in jobs:
                 state = state_of(source, Found(part, entry))
                 if state == "waiting" and not counts[state]:
-                    due_at = due_seconds(entry.place)
+                    due_at = due_seconds(entry.sort_key)
                     oldest_seconds = max(0.0, source.seconds() - due_at)
                 if counts[state] >= count_max:
                     if state == "dead":
                         capped.add(state)
                         break
-                    if counts["waiting"] or due_seconds(entry.place) > source.seconds():
+                    if counts["waiting"] or due_seconds(entry.sort_key) > source.seconds():
                         capped.update(("waiting", "delayed", "running"))
                         break
                 counts[state] += 1

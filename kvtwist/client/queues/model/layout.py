@@ -6,7 +6,7 @@
 ``open:DUE-ID:claim``      has a TTL, and names the worker. An empty one is a delay
 ``open:DUE-ID:note``       `kvtwist.client.queues.model.metadata`
 ``dead:DUE-ID:...``        the same for a dead letter
-``due:ID``                 the job's place, unless that follows from its id; or `CANCELLED`
+``due:ID``                 the job's sort key, unless that follows from its id; or `CANCELLED`
 ``cancelled:ID``           the version of a cancelled job's value, for those who wait for it
 ``result:ID``              the result of a job that is done, with a TTL
 ``progress:ID``            `kvtwist.client.queues.claiming.progress`
@@ -14,12 +14,12 @@
 ``schedule:NAME``          `kvtwist.client.queues.scheduling.plan`
 =========================  ================================================================
 
-``DUE-ID`` is the job's *place*, and no place is used twice. ``DUE`` is in microseconds. If it ends
-in ``fff`` the place is *timed*: its job waits for that time on the cluster's clock, whatever
-becomes of the other keys. Any other ``DUE`` only orders the jobs.
+``DUE-ID`` is the job's *sort key*, and no sort key is used twice. ``DUE`` is in microseconds. If it
+ends in ``fff`` the sort key is *timed*: its job waits for that time on the cluster's clock,
+whatever becomes of the other keys. Any other ``DUE`` only orders the jobs.
 
 A delay is also an empty claim, whose TTL is never too short. A stored job may have only that claim
-and no metadata. The place of such a job looks timed by chance, once in 4,096 times.
+and no metadata. The sort key of such a job looks timed by chance, once in 4,096 times.
 
 What a producer says of a job (`JobMetadata.is_once`, `JobMetadata.put_digest`) must not expire, as
 the metadata of a new job can. So it is in the ``job`` key, as JSON that counts as no attempts,
@@ -68,9 +68,9 @@ _CHOSEN: Final = b"ff"
 
 
 class Entry(NamedTuple):
-    """The keys of one place."""
+    """The keys of one sort key."""
 
-    place: bytes
+    sort_key: bytes
     job: Item | None = None
     claim: Item | None = None
     metadata: Item | None = None
@@ -89,7 +89,7 @@ class Entry(NamedTuple):
             metadata = read_metadata(self.metadata.value)
         else:
             is_new = not self.attempts and (self.claim is None or self.is_claimed)
-            metadata = JobMetadata(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
+            metadata = JobMetadata(put_at=round(due_seconds(self.sort_key), 3) if is_new else 0.0)
         if self.job is None or not self.job.value.startswith(b"{"):
             return metadata
         said = read_metadata(self.job.value)
@@ -105,9 +105,11 @@ class Entry(NamedTuple):
 
         :param now_seconds: the cluster's time or an earlier one.
         """
-        if not is_timed(self.place):
+        if not is_timed(self.sort_key):
             return self.has_delay
-        return due_seconds(self.place) > now_seconds or (self.has_delay and self.metadata is None)
+        return due_seconds(self.sort_key) > now_seconds or (
+            self.has_delay and self.metadata is None
+        )
 
 
 class Layout(NamedTuple):
@@ -128,15 +130,15 @@ class Layout(NamedTuple):
         return name.removesuffix(rest.removesuffix(b"}:"))
 
     @property
-    def places(self) -> bytes:
+    def sort_keys(self) -> bytes:
         return self.prefix + self.part
 
     @property
     def dead(self) -> Layout:
         return Layout(self.prefix, b"dead:")
 
-    def key(self, place: bytes, kind: bytes) -> bytes:
-        return b"%s%s%s:%s" % (self.prefix, self.part, place, kind)
+    def key(self, sort_key: bytes, kind: bytes) -> bytes:
+        return b"%s%s%s:%s" % (self.prefix, self.part, sort_key, kind)
 
     def data(self, stored_id: bytes) -> bytes:
         return b"%sdata:%s" % (self.prefix, stored_id)
@@ -161,72 +163,72 @@ class Layout(NamedTuple):
         return b"%sschedule:%s" % (self.prefix, name.encode())
 
     def parse(self, key: bytes) -> tuple[bytes, bytes]:
-        """The place and the kind; both empty if the key is not the queue's."""
+        """The sort key and the kind; both empty if the key is not the queue's."""
         found = _KEY.fullmatch(key, len(self.prefix) + len(self.part))
         return (found[1], found[2]) if found else (b"", b"")
 
     def whole_entries(self, items: Iterable[Item], is_end: bool) -> tuple[list[Entry], list[Item]]:
         """Return the complete entries of a page, and the items to carry over to the next page.
 
-        Unless the page is the last, the keys of its last place are carried over.
+        Unless the page is the last, the keys of its last sort key are carried over.
         """
         parsed, entries = ((*self.parse(each.key), each) for each in items), []
         found: dict[bytes, Item] = {}
-        for place, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
+        for sort_key, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
             found = {kind: item for _, kind, item in group}
-            entries.append(Entry(place, found.get(JOB), found.get(CLAIM), found.get(METADATA)))
+            entries.append(Entry(sort_key, found.get(JOB), found.get(CLAIM), found.get(METADATA)))
         return (entries, []) if is_end else (entries[:-1], [*found.values()])
 
     def enter(
-        self, place: bytes, metadata: JobMetadata | None, delay_seconds: float = 0
+        self, sort_key: bytes, metadata: JobMetadata | None, delay_seconds: float = 0
     ) -> list[Put]:
         """:param metadata: a delay needs it."""
-        puts = [Put(self.key(place, JOB), b"%d" % (metadata.attempt if metadata else 0))]
+        puts = [Put(self.key(sort_key, JOB), b"%d" % (metadata.attempt if metadata else 0))]
         if metadata is not None:
             metadata = metadata._replace(
                 delay_seconds=float(delay_seconds or metadata.delay_seconds)
             )
             is_new = delay_seconds and not metadata.worker
             ttl_seconds = min(delay_seconds + METADATA_SECONDS, TTL_SECONDS_MAX) if is_new else None
-            puts.append(Put(self.key(place, METADATA), metadata.encoded(), ttl_seconds))
+            puts.append(Put(self.key(sort_key, METADATA), metadata.encoded(), ttl_seconds))
         if delay_seconds:
-            puts.append(Put(self.key(place, CLAIM), b"", delay_seconds))
+            puts.append(Put(self.key(sort_key, CLAIM), b"", delay_seconds))
         return puts
 
-    def hints(self, place: bytes, delay_seconds: float = 0) -> list[Put]:
-        """The write that lets a job at *place* be found by its id, if it needs one."""
-        if place == first_place(id_of(place)):
+    def hints(self, sort_key: bytes, delay_seconds: float = 0) -> list[Put]:
+        """The write that lets a job at *sort_key* be found by its id, if it needs one."""
+        if sort_key == first_sort_key(id_of(sort_key)):
             return []
         seconds = None if self == self.dead else min(delay_seconds + HINT_SECONDS, TTL_SECONDS_MAX)
-        return [Put(self.hint(id_of(place)), place, seconds)]
+        return [Put(self.hint(id_of(sort_key)), sort_key, seconds)]
 
-    def leave(self, place: bytes) -> list[Delete]:
-        return [Delete(self.key(place, kind)) for kind in (CLAIM, JOB, METADATA)]
+    def leave(self, sort_key: bytes) -> list[Delete]:
+        return [Delete(self.key(sort_key, kind)) for kind in (CLAIM, JOB, METADATA)]
 
-    def remove(self, place: bytes) -> list[Delete]:
-        return [*self.leave(place), Delete(self.data(id_of(place)))]
+    def remove(self, sort_key: bytes) -> list[Delete]:
+        return [*self.leave(sort_key), Delete(self.data(id_of(sort_key)))]
 
-    def cleanup(self, place: bytes, keeps_result: bool = False) -> list[Delete]:
+    def cleanup(self, sort_key: bytes, keeps_result: bool = False) -> list[Delete]:
         """What goes with `remove`: the hint, and the result of an earlier job with the same id."""
-        stored_id = id_of(place)
-        if place == first_place(stored_id):
+        stored_id = id_of(sort_key)
+        if sort_key == first_sort_key(stored_id):
             return []
         hint, result = Delete(self.hint(stored_id)), Delete(self.result(stored_id))
         return [hint] if keeps_result else [hint, result]
 
     def move(
         self,
-        place: bytes,
+        sort_key: bytes,
         to: Layout,
-        new_place: bytes,
+        new_sort_key: bytes,
         metadata: JobMetadata,
         delay_seconds: float = 0,
     ) -> list[Put | Delete]:
-        entering = to.enter(new_place, metadata, delay_seconds)
-        return [*self.leave(place), *entering, *to.hints(new_place, delay_seconds)]
+        entering = to.enter(new_sort_key, metadata, delay_seconds)
+        return [*self.leave(sort_key), *entering, *to.hints(new_sort_key, delay_seconds)]
 
-    def dead_letter(self, place: bytes, metadata: JobMetadata) -> list[Put | Delete]:
-        return self.move(place, self.dead, place, metadata.dead_lettered())
+    def dead_letter(self, sort_key: bytes, metadata: JobMetadata) -> list[Put | Delete]:
+        return self.move(sort_key, self.dead, sort_key, metadata.dead_lettered())
 
 
 def prefix_of(key: bytes) -> bytes:
@@ -248,26 +250,26 @@ def is_queue_key(whole_prefix: bytes, whole_key: bytes) -> bool:
     return not whole_key.startswith(INDEX_PREFIX) and bool(prefix_of(whole_key))
 
 
-def place_of(due_us: int, stored_id: bytes) -> bytes:
+def sort_key_of(due_us: int, stored_id: bytes) -> bytes:
     return b"%016x-%s" % (due_us, stored_id)
 
 
-def first_place(stored_id: bytes) -> bytes:
+def first_sort_key(stored_id: bytes) -> bytes:
     """Where a job with a generated id is put without a delay. Such an id begins with the time."""
     return b"00%s-%s" % (stored_id[:14], stored_id)
 
 
-def id_of(place: bytes) -> bytes:
+def id_of(sort_key: bytes) -> bytes:
     """The id as it is stored."""
-    return place[17:]
+    return sort_key[17:]
 
 
-def due_seconds(place: bytes) -> float:
-    return int(place[:16], 16) / 1e6
+def due_seconds(sort_key: bytes) -> float:
+    return int(sort_key[:16], 16) / 1e6
 
 
-def is_timed(place: bytes) -> bool:
-    return place[13:16] == b"fff"
+def is_timed(sort_key: bytes) -> bool:
+    return sort_key[13:16] == b"fff"
 
 
 def stored(job_id: str) -> bytes:

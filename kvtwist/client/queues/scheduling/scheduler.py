@@ -57,8 +57,8 @@ def checked_series(
 async def finished_condition(source: Source, stored_id: bytes) -> Condition | None:
     """Return a condition that holds while a job stays gone or dead; ``None`` if it is neither."""
     if found := await located(source, stored_id):
-        layout, place = found.layout, found.entry.place
-        return Condition(layout.key(place, JOB), None) if layout == layout.dead else None
+        layout, sort_key = found.layout, found.entry.sort_key
+        return Condition(layout.key(sort_key, JOB), None) if layout == layout.dead else None
     if await version_of_value(source, stored_id):  # the search can miss a job that keeps moving
         return None
     return Condition(source.layout.data(stored_id), 0)

@@ -140,10 +140,10 @@ class Feed:
             try:
                 finished = await self._room(supply)
             except CancelledError:
-                source.known.finder.tried(kv, entry.place, None)
+                source.known.finder.tried(kv, entry.sort_key, None)
                 raise
             if kv.seconds() - found_seconds > HEAD_SECONDS:  # another worker probably has it now
-                source.known.finder.tried(kv, entry.place, None)
+                source.known.finder.tried(kv, entry.sort_key, None)
                 entry = await self._find_again(supply, finished)
                 finished = None
             if entry is not None:
@@ -218,7 +218,7 @@ class Feed:
 
     def _hold(self, attempt: Attempt, activity: Activity) -> None:
         def lost() -> None:
-            job, why = attempt.source.name_job(attempt.place), attempt.claim.why_over
+            job, why = attempt.source.name_job(attempt.sort_key), attempt.claim.why_over
             kv.links.log.report(job, f"has lost its claim, and may be delivered again: {why}")
 
         kv = attempt.source.kv
@@ -243,7 +243,7 @@ class Feed:
         def failed(error: BaseException) -> None:
             attempt.fire(Event.GIVE_UP)
             attempt.claim.stop()
-            job = attempt.source.name_job(attempt.place)
+            job = attempt.source.name_job(attempt.sort_key)
             attempt.source.kv.links.log.report(job, f"could not be finished: {error}")
 
         if attempt.state is not State.LEFT:

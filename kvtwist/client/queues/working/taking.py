@@ -150,17 +150,17 @@ async def try_job(
         if running.is_isolating(kv):
             return None
         if source.policy_of(metadata).is_spent(metadata):  # its last worker has died
-            dead_lettering = source.layout.dead_letter(entry.place, metadata)
+            dead_lettering = source.layout.dead_letter(entry.sort_key, metadata)
             await kv.batch(*dead_lettering, when=_unchanged(source, entry))
             reason = metadata.error or "its attempts are used up"
-            kv.links.log.error(source.name_job(entry.place), f"becomes a dead letter: {reason}")
+            kv.links.log.error(source.name_job(entry.sort_key), f"becomes a dead letter: {reason}")
         else:
             attempt = await _claim(source, entry, metadata, ttl_seconds, finished)
         is_claimed = True
     except ConditionsFailed:
         is_claimed = False
     finally:
-        finder.tried(kv, entry.place, is_claimed)
+        finder.tried(kv, entry.sort_key, is_claimed)
     if attempt is not None:
         try:
             await running.prepare(kv, attempt)
@@ -183,7 +183,7 @@ def _unchanged(source: Source, entry: Entry) -> list[Condition]:
     and a new one changes the job's key, unless its worker writes it again."""
     assert entry.job is not None
     when = [Condition(entry.job.key, entry.job.version)]
-    return when if entry.claim else [*when, Condition(source.layout.key(entry.place, CLAIM), 0)]
+    return when if entry.claim else [*when, Condition(source.layout.key(entry.sort_key, CLAIM), 0)]
 
 
 async def _claim(
@@ -196,7 +196,7 @@ async def _claim(
     running = running_jobs(source.kv, source.policy)
     is_alone = source.policy_of(before).is_strict or running.would_be_alone(before, finished)
     metadata = before.begun(unique_name().decode(), is_alone, source.seconds())
-    attempt = Attempt(source, entry.place, metadata)
+    attempt = Attempt(source, entry.sort_key, metadata)
     if source.first_write is not None and not (before.worker or before.attempt):
         attempt.first_put = source.first_write(attempt.id)
     running.add(attempt)

@@ -406,4 +406,4 @@ def local_worker(source: Source, options: Options, start: Start) -> Worker:
 
 
 def _subject(attempt: Attempt) -> str:
-    return f"{attempt.source.name_job(attempt.place)}, attempt {attempt.metadata.attempt},"
+    return f"{attempt.source.name_job(attempt.sort_key)}, attempt {attempt.metadata.attempt},"
