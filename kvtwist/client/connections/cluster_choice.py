@@ -23,8 +23,8 @@ from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.link.link import Link
 
 WAIT_SECONDS: Final = 0.5
-"""How long the client waits for votes after the first answer. With a longer wait, a silent address
-delays the first call more. With a shorter wait, a fast node of the wrong cluster can win."""
+"""How long the client waits for votes after the first answer. With a shorter wait, a fast node of
+the wrong cluster can win."""
 
 
 class ClusterChoice:

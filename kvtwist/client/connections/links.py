@@ -51,8 +51,7 @@ LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_M
 """A client reads the largest values that any node can be configured to accept."""
 TIMES = LinkTimes(hello_retry_factor=3.0)
 """After a timeout, the next handshake gets three times as long. With a lower factor, clients that
-all give up on a slow node and dial again keep it busy. With a higher factor, an attempt at a frozen
-node lasts longer."""
+all give up on a slow node and dial again keep it busy."""
 
 LIBRARY = f"kvtwist {__version__}"
 """How a client names itself in its handshakes."""

@@ -22,17 +22,15 @@ from kvtwist.wire.link.link import DEFAULT_TIMES, Link
 
 HEAD_START_SECONDS: Final = 0.2
 """The first direct attempt gets so long before a tunnel is tried. With less, distant members cause
-needless dry runs. With more, the first call to a member behind a firewall waits longer."""
+needless dry runs."""
 LINGER_SECONDS: Final = 0.3
-"""How often to look whether a tunnel that is no longer needed is idle. A longer interval occupies
-the relay for longer, and a shorter interval costs more timers."""
+"""How often to look whether a tunnel that is no longer needed is idle."""
 DRY_RUN_SECONDS: Final = 1.0
-"""The timeout of a dry run, besides the transit time. With less, a slow relay is never used. With
-more, a frozen relay delays the attempt with the next relay."""
+"""The timeout of a dry run, besides the transit time."""
 BUSY_TRY_EVERY: Final = 11
 """A busy relay is asked in one of so many attempts. If a member fails, all clients ask at once. So
-a smaller number adds to the overload, and a larger number delays a tunnel that is needed. Relays
-are asked in turn, so a number that shares a factor with their count would skip some of them."""
+a smaller number adds to the overload. Relays are asked in turn, so a number that shares a factor
+with their count would skip some of them."""
 
 MakeTunnel: TypeAlias = Callable[[Address, str, Callable[[], Awaitable[Address]]], Link]
 """Makes a link to a member, from its address, its name, and a function that finds a relay."""

@@ -7,8 +7,7 @@ from typing import Final
 from kvtwist.wire.link.link import Link
 
 ROUND_TRIPS: Final = 2
-"""An answer can need a second round trip while TCP's congestion window is small. With fewer round
-trips, a distant node seems dead. With more, a distant node that has failed is left later."""
+"""An answer can need a second round trip while TCP's congestion window is small."""
 
 
 def transit_seconds(*links: Link) -> float:

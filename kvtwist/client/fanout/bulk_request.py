@@ -43,14 +43,12 @@ from kvtwist.wire.codecs.error_codec import unpack_error
 from kvtwist.wire.retry_policy import is_retryable
 
 BOX_BYTES_MAX: Final = 1 << 20
-"""The keys and values of one box. A larger box keeps a node busy for longer. With a smaller limit,
-a call needs more requests, and more values are sent alone."""
+"""The keys and values of one box."""
 BOX_KEYS_MAX: Final = 1000
-"""The keys of one box. A larger box keeps a node busy for longer, and smaller boxes need more
-requests. The limit must not exceed `ANSWERS_MAX`, the room in a session."""
+"""The keys of one box. The limit must not exceed `ANSWERS_MAX`, the room in a session."""
 LARGE_READS_MAX: Final = 16
 """So many values that did not fit into an answer are read at once from each node. With more, the
-answers queue on a slow link, and time out. With fewer, a call needs more round trips."""
+answers queue on a slow link, and time out."""
 _READ_SECONDS: Final = work_seconds(0, commands.ANSWER_BYTES_MAX)
 """The work of any box of reads, because the size of its answer is unknown."""
 

@@ -16,8 +16,7 @@ from kvtwist.wire.connection.connection import Connection
 
 PARKED_ANSWER_SECONDS: Final = 15.0
 """The answer to a long poll may be so late: a node that has thousands ends them one by one. Pings
-notice a frozen node. With less time, a slow node's polls time out and are sent again. With more, a
-lost poll is noticed later."""
+notice a frozen node."""
 _PASSING_LIMITS: Final = ("requests_in_flight_max", "request_bytes_in_flight_max")
 
 

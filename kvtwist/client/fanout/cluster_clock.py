@@ -27,11 +27,11 @@ from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.wire import commands
 
 AGREEMENT_SECONDS: Final = 0.1
-"""Two clocks agree if their bounds are at most so far apart. A larger tolerance accepts wider
-bounds. With a smaller tolerance, a read more often waits for all replicas."""
+"""Two clocks agree if their bounds are at most so far apart. With a smaller tolerance, a read more
+often waits for all replicas."""
 DRIFT: Final = 0.1
-"""By so much may the client's clock run too fast or too slowly, as for a lease. A larger part
-widens the bounds. With a smaller part, the true time can be outside them."""
+"""By so much may the client's clock run too fast or too slowly, as for a lease. With a smaller
+part, the true time can be outside them."""
 
 Bounds: TypeAlias = tuple[float, float]
 

@@ -46,14 +46,11 @@ from kvtwist.wire.values import read_topology
 
 NO_LEADER = "it knows no leader: an election is under way, or there is no quorum"
 STEP_SECONDS = 0.5
-"""A new connection has stalled if TLS or `Hello` takes this long, plus the transit time. With more,
-health checks wait longer for a frozen node. With less, a slow handshake fails the call."""
+"""A new connection has stalled if TLS or `Hello` takes this long, plus the transit time."""
 TUNNEL_TRANSITS = 4
-"""Opening a tunnel takes at most so many transit times. With fewer, calls to a distant member fail
-while its tunnel opens. With more, an unreachable member is reported later."""
+"""Opening a tunnel takes at most so many transit times."""
 STEP_CHECK_SECONDS = 0.1
-"""A call that waits for a connection looks at the handshake's progress so often. A longer interval
-notices a stall later, and a shorter interval costs more timers."""
+"""A call that waits for a connection looks at the handshake's progress so often."""
 _LONG_POLLS = (commands.Watch, commands.Wait, commands.ReadEvents, commands.SampleLoad)
 
 _Result = TypeVar("_Result")

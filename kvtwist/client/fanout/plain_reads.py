@@ -24,12 +24,11 @@ from kvtwist.core.ring import partitions_of
 from kvtwist.wire.amp.codec import Values
 
 KEYS_MAX: Final = 100
-"""The most keys of a plain read, which must fit into one box. With a lower limit, more reads pay
-for the layers of `scatter`. A higher limit gains little: the keys then cost more than the
-layers."""
+"""The most keys of a plain read, which must fit into one box. A higher limit gains little: the keys
+then cost more than the layers."""
 KEY_BYTES_MAX: Final = 32 << 10
 """The most bytes in all keys of a plain read. With a higher limit, the request may need more than
-one write to a socket. With a lower limit, more reads pay for the layers of `scatter`."""
+one write to a socket."""
 
 
 def one_leader(leaders: LeaderGuesses, keys: Sequence[bytes]) -> tuple[Route, list[int]] | None:

@@ -33,8 +33,7 @@ from kvtwist.wire.observations import KEYS_MAX, NUMBERS_PER_KEY, Observation, re
 from kvtwist.wire.retry_policy import is_retryable
 
 KEYS_PER_WEIGHT: Final = 4
-"""So many observed keys weigh as much in a window as one small write. With a larger number, more
-reads queue in the nodes. With a smaller number, fewer reads run in parallel."""
+"""So many observed keys weigh as much in a window as one small write."""
 
 
 class Round(Scatter):

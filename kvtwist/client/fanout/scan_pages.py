@@ -32,7 +32,7 @@ from kvtwist.wire.pages import Page, Paged, pages_of
 
 PAGES_MAX: Final = 8
 """The reads in flight, for each queue. With more, the pages of many scans wait in the node, where
-their timeouts run. With fewer, concurrent scans need more round trips."""
+their timeouts run."""
 _SEVERAL: Final = -1
 _DEFAULTS: Final = (("keys_only", False), ("reverse", False), ("limit", RECORDS_MAX))
 """Arguments of `ScanMany` that need not be sent."""

@@ -22,7 +22,7 @@ from kvtwist.wire.amp.codec import Values
 
 SHARERS_MAX: Final = 64
 """So many watches share one request for their revisions. With more, their long polls reach the node
-in larger bursts, which delay other requests. With fewer, thousands of watches begin more slowly."""
+in larger bursts, which delay other requests."""
 
 _Key: TypeAlias = tuple[Route, tuple[int, ...]]
 

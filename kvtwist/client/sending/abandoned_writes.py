@@ -33,14 +33,13 @@ from kvtwist.wire.amp.codec import Values
 
 RUNNING_ABORTS_MAX: Final = 64
 """So many writes of one session are aborted at once. More would load a cluster that is just
-recovering. With fewer, new writes of those keys wait longer."""
+recovering."""
 ABANDONED_MAX: Final = 2048
 """A session with so many abandoned writes is replaced. That needs a commit, so an outage cannot add
-ever more. A higher limit costs memory and aborts. A lower limit opens more sessions."""
+ever more."""
 GATEWAY_ABORT_SECONDS: Final = 5.0
-"""Through a gateway, each abandoned write is aborted at once. That is tried for so long. A longer
-time adds retries during an outage. After a shorter time, more aborts are left to the next write,
-which waits for them."""
+"""Through a gateway, each abandoned write is aborted at once. That is tried for so long. After a
+shorter time, more aborts are left to the next write, which waits for them."""
 
 Changes: TypeAlias = dict[bytes, int | None]
 """The keys that a write changes, each with its ``ttl_ms`` if the write only touches it."""

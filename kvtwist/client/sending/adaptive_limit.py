@@ -16,21 +16,15 @@ from kvtwist.wire.overload.budget import ITERATION_SECONDS
 
 LIMIT_MIN: Final = 1 / 8
 """The lowest limit, at which the client pauses for seven latencies after an attempt. With a higher
-floor, many clients together still overload a node. A lower floor makes the pauses longer."""
+floor, many clients together still overload a node."""
 PAUSE_SECONDS_MAX: Final = 2.0
-"""The longest pause between attempts, before jitter. A longer pause notices the end of an overload
-later. A shorter pause relieves the node less."""
+"""The longest pause between attempts, before jitter."""
 PROMPT_SECONDS_MAX: Final = 0.5
-"""An answer within this time is prompt, unless the caller's timeout is short. With more, the limit
-grows quickly at a node that is still overloaded. With less, it recovers slowly."""
+"""An answer within this time is prompt, unless the caller's timeout is short."""
 CALM_SECONDS: Final = 5.0
-"""The limit doubles in each round trip while answers are prompt, or so long after a refusal. With a
-shorter time, the limit grows back into the overload. With a longer time, it stays low after the
-overload has ended."""
+"""The limit doubles in each round trip while answers are prompt, or so long after a refusal."""
 PLACE_SECONDS_MIN: Final = 1.5
-"""An attempt keeps its place for so long, or for `LATENCIES_TO_ANSWER` if that is longer. With
-less, attempts that still load the node are not counted. With more, an attempt that waits for a lock
-delays others for longer."""
+"""An attempt keeps its place for so long, or for `LATENCIES_TO_ANSWER` if that is longer."""
 
 
 class AdaptiveLimit:

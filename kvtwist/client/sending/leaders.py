@@ -32,9 +32,7 @@ from kvtwist.wire.connection.call import Call
 from kvtwist.wire.link.link import Link
 
 BUSY_CHECK_SECONDS: Final = 2.0
-"""While a node is busy, the client asks for maps on behalf of stuck calls at most so often. A
-shorter interval feeds the overload. A longer interval leaves calls with a failed node for
-longer."""
+"""While a node is busy, the client asks for maps on behalf of stuck calls at most so often."""
 
 
 @dataclass(slots=True, eq=False)

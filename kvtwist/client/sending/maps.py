@@ -31,30 +31,22 @@ from kvtwist.wire.link.link import Link
 from kvtwist.wire.values import read_topology
 
 LOOK_SECONDS: Final = 1.0
-"""The client looks for another partition map at most this often. With a shorter interval, many
-clients load the nodes with polls. With a longer interval, an old map costs extra hops for
-longer."""
+"""The client looks for another partition map at most this often."""
 FETCH_SECONDS_MAX: Final = 2.0
-"""The timeout of a request for the map doubles up to this time. With less, a slow node's map never
-arrives in time. With more, a frozen node delays all calls that wait for the map for longer."""
+"""The timeout of a request for the map doubles up to this time."""
 HELLOS_PER_MAP: Final = 3
 """The first map may take longer by so many times the duration of the connection's `Hello`. With
-less, a burst of new clients gives up on a slow node, and keeps it busy with new attempts. With
-more, a new client leaves a frozen node later."""
+less, a burst of new clients gives up on a slow node, and keeps it busy with new attempts."""
 POLL_SECONDS: Final = 4.0
-"""The time between two requests for the epoch while a node is overloaded. A shorter time feeds the
-overload. With a longer time, the client learns of a new map later."""
+"""The time between two requests for the epoch while a node is overloaded."""
 RARE_POLL_SECONDS: Final = 8.0
 """Replaces `POLL_SECONDS` if all nodes want rare pings, or are overloaded. It must be shorter than
-the replacement of a member, or an idle client could lose the cluster. With a shorter time, the
-polls of thousands of idle clients load the nodes."""
+the replacement of a member, or an idle client could lose the cluster."""
 SHORT_TIMEOUT_SECONDS: Final = 2.0
 """A call with less time may fail if it loses an attempt to a frozen node, so its client never pings
-rarely. A higher threshold makes more clients ping each second. A lower threshold fails more such
-calls."""
+rarely."""
 UNSTABLE_SECONDS: Final = 10.0
-"""After a new epoch or a lost connection, the client polls every `LOOK_SECONDS` for so long. With a
-shorter time, it follows the next steps of a change later. A longer time costs more polls."""
+"""After a new epoch or a lost connection, the client polls every `LOOK_SECONDS` for so long."""
 
 
 class Maps:

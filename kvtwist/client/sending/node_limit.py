@@ -28,13 +28,9 @@ from kvtwist.wire.request_kinds import is_urgent, keys_of
 from kvtwist.wire.retry_policy import CONDITION_ERRORS
 
 SKIPPED_MAX: Final = 32
-"""So many requests for a hot key are passed over, which bounds the time of a search. A higher limit
-costs CPU time for each free place. With a lower limit, a hot key more often delays the requests for
-other keys."""
+"""So many requests for a hot key are passed over, which bounds the time of a search."""
 LOOK_SECONDS: Final = 0.5
-"""All waiting requests are checked so often, and also when a request's time is up. A shorter
-interval costs CPU time in a long queue. With a longer interval, requests follow a new leader
-later."""
+"""All waiting requests are checked so often, and also when a request's time is up."""
 
 _turns = count(1)
 

@@ -21,8 +21,7 @@ from kvtwist.errors import KvtwistError, Unavailable
 
 REPORT_SECONDS: Final = 5.0
 """A coordinator's report counts for so long, or until a transaction commits in the partition. With
-a shorter time, blocked transactions return to the windows of other writes during an outage. With a
-longer time, they stay apart for longer after it."""
+a shorter time, blocked transactions return to the windows of other writes during an outage."""
 
 
 class Outages:

@@ -23,28 +23,23 @@ from kvtwist.errors import (
 from kvtwist.wire.connection.calls import is_busy
 
 ATTEMPT_SECONDS: Final = 0.5
-"""The timeout of a first attempt. If it is longer, a frozen node delays each call for longer. If it
-is shorter, slow answers cause retries, which add to the load."""
+"""The timeout of a first attempt."""
 GRACE_SECONDS = 0.1
 """The client waits this much longer than the timeout that it sends to the node. So the node's own
 error, which explains more, arrives first. With less, that error comes too late, and a write's
-outcome is unknown. With more, the client leaves a silent node later."""
+outcome is unknown."""
 RETRY_SECONDS: Final = 0.2
 """From the timeout of an attempt to the next one: the wait for the node's error, and a pause. If
 this estimate is too low, the client starts retries that cannot finish. If it is too high, one
 attempt gets all the time although a retry would fit."""
 PAUSE_SECONDS: Final = 0.05
-"""The first pause of the backoff. A shorter pause sends more retries in vain during an election. A
-longer pause delays calls after a brief fault."""
+"""The first pause of the backoff."""
 PAUSE_SECONDS_MAX: Final = 1.0
-"""The longest pause of the backoff. A longer pause delays calls after the end of an outage. A
-shorter pause adds retries to an overload."""
+"""The longest pause of the backoff."""
 SENT_BYTES_PER_SECOND: Final = 1_024_000
-"""The transfer rate that timeouts allow for. With a higher rate, large requests time out on slow
-links. With a lower rate, they wait longer for a node that hangs."""
+"""The transfer rate that timeouts allow for."""
 KEY_SECONDS: Final = 0.001
-"""The time that timeouts allow for each key. With less, large boxes time out and are repeated. With
-more, they wait longer for a node that hangs."""
+"""The time that timeouts allow for each key."""
 SENT_TIMEOUT_SECONDS_MAX: Final = 1e9
 """The client sends this in the place of a longer or infinite timeout. A node limits it anyway."""
 

@@ -64,11 +64,9 @@ from kvtwist.wire.retry_policy import is_retryable
 
 ATTEMPT_MS = whole_ms(ATTEMPT_SECONDS)
 DISK_QUERY_SECONDS = 0.5
-"""While answers are slow, the client asks so often how slow the disks are. A shorter interval adds
-load to slow nodes. With a longer interval, the windows take a slow disk for overload for longer."""
+"""While answers are slow, the client asks so often how slow the disks are."""
 RENEWAL_WAIT_SECONDS = 0.2
-"""The first attempt of a renewal waits so long behind a transfer, which suits a TTL of 1 s. With a
-longer wait, such a lock expires. With a shorter wait, brief transfers open second connections."""
+"""The first attempt of a renewal waits so long behind a transfer, which suits a TTL of 1 s."""
 _SLOW_SECONDS = ATTEMPT_SECONDS / LATENCIES_TO_ANSWER
 """Above this latency, an answer may need more than `ATTEMPT_SECONDS`."""
 

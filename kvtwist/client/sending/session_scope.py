@@ -26,11 +26,10 @@ from kvtwist.wire.connection.connection import Connection
 
 IDLE_SECONDS_MIN: Final = 10.0
 """The shortest idle time of a session. With more, a client that reconnects often fills the
-partition with unused sessions. With less, brief rests make it open new sessions."""
+partition with unused sessions."""
 USABLE_PART: Final = 0.9
 """The client relies on this part of the idle time, because a leader's clock may run faster. With a
-larger part, a session can expire before a retry, whose outcome stays unknown. With a smaller part,
-sessions are replaced earlier."""
+larger part, a session can expire before a retry, whose outcome stays unknown."""
 SKIP_CHOICES: Final = 1 << 32
 """The number of different skips (rule 3). With fewer, two copies of a process more often draw the
 same seq. With more, a session reaches `SEQ_MAX` and is replaced sooner."""

@@ -59,8 +59,7 @@ from kvtwist.wire.retry_policy import CONDITION_ERRORS, is_retryable
 
 IDLE_MS = 10 * 60 * 1000
 """A session expires after at most this time without a write. The next write opens another one. With
-a longer time, the sessions of clients that have ended fill the partition. With a shorter time, more
-writes wait for the commit that opens a session."""
+a longer time, the sessions of clients that have ended fill the partition."""
 SEQ_MAX: Final = 1 << 61
 """A session that has skipped so many seqs is replaced, long before they would exceed 64 bits."""
 

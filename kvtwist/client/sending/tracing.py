@@ -27,11 +27,10 @@ from kvtwist.core.text import excerpt, printable
 from kvtwist.errors import KvtwistError, ManyFailed, NotDone, OutcomeUnknown
 
 KEY_LETTERS_MAX: Final = 120
-"""The name of a call shows so many letters of its key. More would bloat errors and logs. With
-fewer, keys with a long common prefix look the same."""
+"""The name of a call shows so many letters of its key."""
 _TOKEN: Final = re.compile(rb"([\w-]{12})[\w-]{20,}")
-"""A word of 32 letters or more may be a session id, so the name of a call shows only the first 12.
-Showing more would reveal more of a secret. Matching shorter words would cut ordinary keys."""
+"""A word of 32 letters or more may be a session id, so the name of a call shows only the first
+12."""
 
 _Result = TypeVar("_Result")
 _Error = TypeVar("_Error", bound=BaseException)

@@ -44,57 +44,40 @@ A renewal, which is a `Touch` of one version, must not wait behind the client's 
 
 START_TOTAL = 128
 """The initial windows of all partitions together. Many clients may start a burst at once. With
-larger windows, those bursts time out in the nodes. With smaller windows, a burst needs more round
-trips."""
+larger windows, those bursts time out in the nodes."""
 START_MIN: Final = 2
-"""No window is smaller. With one place, a put would wait for all round trips of a transaction. With
-more places, many clients together could not lower their load enough."""
+"""No window is smaller. With one place, a put would wait for all round trips of a transaction."""
 RETRYING_MAX: Final = 128
 """While so much weight of a window is in its retries, it admits no probe. Each failed probe joins
-the retries, so a higher limit lets more of them pile up in an outage. With a lower limit, new
-requests more often wait for the backoff of others when the outage ends."""
+the retries, so a higher limit lets more of them pile up in an outage."""
 QUEUEING_SECONDS: Final = 0.1
 """A window aims at this much latency above the lowest one. With more, requests wait in the nodes,
 where they can time out with an unknown outcome. With less, ordinary jitter shrinks the window, and
 costs throughput."""
 BASE_SECONDS_MAX: Final = 0.5
 """A higher latency never counts as that of an idle cluster. With a higher bound, a client that
-starts during an overload takes it for normal. With a lower bound, a distant cluster seems
-overloaded."""
+starts during an overload takes it for normal."""
 RESERVE_SECONDS: Final = 0.5
-"""A waiting request with less time left is shed. A larger reserve sheds requests that could
-succeed. A smaller reserve sends more writes that end with an unknown outcome."""
+"""A waiting request with less time left is shed. A smaller reserve sends more writes that end with
+an unknown outcome."""
 TIMEOUT_PART: Final = 0.1
 """None of the three times above exceeds this part of the client's timeout, except the idle latency
-of a distant node. With a larger part, queueing and the reserve use up a short timeout. With a
-smaller part, jitter shrinks the windows of a client with a short timeout."""
+of a distant node."""
 DISTANCE_TIMEOUT_PART: Final = 0.5
-"""The idle latency of a distant node counts up to this part of the client's timeout. With a larger
-part, the windows accept latencies near the timeout. With a smaller part, they shrink although no
-node is loaded."""
+"""The idle latency of a distant node counts up to this part of the client's timeout."""
 SYNCS_PER_WRITE_MAX: Final = 4
 """A write may take so many times as long as a sync: it may wait for an earlier sync, and syncs
-vary. With less, a slow disk shrinks the windows in vain. With more, a slow disk hides an
-overload."""
+vary."""
 DISK_TIMEOUT_PART: Final = 0.5
-"""The time that is allowed for slow disks is at most this part of the client's timeout. With a
-larger part, the windows accept latencies near the timeout. With a smaller part, they shrink for
-slow disks."""
+"""The time that is allowed for slow disks is at most this part of the client's timeout."""
 LATENCIES_TO_ANSWER: Final = 3
-"""An answer is expected within so many times the recent latency. A lower factor repeats requests
-that are only slow. A higher factor sheds waiting requests earlier, and leaves a frozen node
-later."""
+"""An answer is expected within so many times the recent latency."""
 IDLE_SECONDS: Final = 1.0
-"""After this time without an answer, what a window has learned about the load is out of date. With
-a longer time, a burst after a rest starts with a limit that may be too high by now. With a shorter
-time, a window must grow again after each brief rest."""
+"""After this time without an answer, what a window has learned about the load is out of date."""
 OLDEST_EVERY: Final = 4
-"""One of so many places goes to the request that has waited longest (rule 4). With a larger number,
-requests with long timeouts wait longer. With a smaller number, more requests with short timeouts
-are shed."""
+"""One of so many places goes to the request that has waited longest (rule 4)."""
 SHED_PER_TURN: Final = 500
-"""So many requests are shed in one reactor iteration. Answers must be read in between. A larger
-number delays those answers. A smaller number delays the errors of a long queue."""
+"""So many requests are shed in one reactor iteration. Answers must be read in between."""
 
 
 def weight_of(key_count: int, value_bytes: int) -> int:
