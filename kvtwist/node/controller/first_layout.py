@@ -19,7 +19,7 @@ from kvtwist.node.ticks import TICK_SECONDS
 
 WAIT_TICKS: Final = round(3 / TICK_SECONDS)
 """Then the cluster serves with a log for each partition, and switches when it can. With more, a
-first write could run out of a client's default timeout. With fewer, busy hosts miss the switch."""
+first write could run out of a client's default timeout."""
 WARNING_TICKS: Final = round(30 / TICK_SECONDS)
 """By then a new cluster has taken the ``--groups`` of its controller."""
 

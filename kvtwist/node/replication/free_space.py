@@ -40,27 +40,21 @@ from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 AMPLIFICATION: Final = 8
 """The space that a byte in flight needs: it is in a log entry and in a record, each of them in the
-write-ahead log and in a table, and other leaders write to the same disks. With a smaller factor,
-accepted writes can eat into the reserve. With a larger factor, writes are refused while there is
-free space."""
+write-ahead log and in a table, and other leaders write to the same disks."""
 RECOUNT_SECONDS: Final = 0.005
 """The bytes in flight are counted again at most so often. Counting reads the unapplied entries of
-all led groups, so a shorter interval costs CPU time. With a longer interval, an outdated count
-refuses more writes."""
+all led groups, so a shorter interval costs CPU time."""
 SMALL_SNAPSHOT_BYTES: Final = 64 << 10
-"""A snapshot of at most this size is never refused for lack of space. With a higher limit,
-unchecked snapshots could fill an exhausted disk. With a lower limit, even a nearly empty partition
-could not replace its old data there."""
+"""A snapshot of at most this size is never refused for lack of space. With a lower limit, even a
+nearly empty partition could not replace its old data there."""
 SPARE_BYTES: Final = 2 << 20
-"""A larger snapshot must leave so much of an exhausted disk free. With less, the snapshot may fill
-the disk completely. With more, snapshots that would free space are refused."""
+"""A larger snapshot must leave so much of an exhausted disk free."""
 REPLACE_AFTER_SECONDS = 10.0
 """A replica is replaced after it has lacked free space for so long. A shorter lack may end by a
-compaction, or with the copy of another partition, so less would delete data needlessly. With more,
-the group lacks a current replica for longer."""
+compaction, or with the copy of another partition, so less would delete data needlessly."""
 _ASK_SECONDS: Final = 2.0
 """A request for a new replica ends so long after the last refusal. Leaders offer each second. With
-less, the request would lapse between two offers. With more, it would outlast the shortage."""
+less, the request would lapse between two offers."""
 _UNLIMITED: Final = 1 << 60
 
 

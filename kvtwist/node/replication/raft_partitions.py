@@ -47,8 +47,7 @@ from kvtwist.storage.store import Store, StoreCondition
 
 DISK_QUEUE_SECONDS: Final = 0.15
 """A saturated disk gets so much work at a time. With more, requests wait at the disk, where they
-neither take turns nor can be refused. With less, the disk may run idle while requests wait for
-admission."""
+neither take turns nor can be refused."""
 _OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum
 
 

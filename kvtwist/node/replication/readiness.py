@@ -25,14 +25,11 @@ from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.host import ReplicaHost
 
 CHECK_TICKS: Final = 5
-"""The interval between two checks. A shorter interval costs more CPU time. With a longer interval,
-a change of readiness is reported later."""
+"""The interval between two checks."""
 QUICK_READ_TICKS: Final = 20
-"""A replica is current after a read that took at most so long. With more, it may be further behind
-when it counts as ready. With less, more replicas need all `READS_MAX` reads."""
+"""A replica is current after a read that took at most so long."""
 READS_MAX: Final = 10
-"""A replica is current after so many reads, because on a slow disk or link no read is quick. With
-more, such a node is ready later. With fewer, it may be further behind by then."""
+"""A replica is current after so many reads, because on a slow disk or link no read is quick."""
 
 
 @dataclass(slots=True)

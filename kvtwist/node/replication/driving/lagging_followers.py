@@ -19,12 +19,10 @@ from kvtwist.errors import DiskFull, KvtwistError, StorageError, Unavailable
 from kvtwist.node.replication.log.compaction import Compaction
 
 _ERROR_CHARACTERS_MAX = 200
-"""The error of a transfer is cut to this length for status. More makes status answers larger, and
-less may cut off the cause."""
+"""The error of a transfer is cut to this length for status."""
 _IN_FLIGHT_BYTES_MAX = 8 << 20
 """Transfers that fail for the same reason may differ by so many sent bytes. With a smaller margin,
-a transfer that will fail again looks like progress. With a larger margin, status reports old
-failures for longer."""
+a transfer that will fail again looks like progress."""
 
 
 @dataclass(slots=True)

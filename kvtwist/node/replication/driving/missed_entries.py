@@ -19,8 +19,7 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 
 REPLAY_TICKS: Final = 20
 """Missed entries are overdue if they are not applied within this time, or at most twice that. With
-less, a short lag counts as a replay, which costs a leadership and the node's readiness. With more,
-clients wait longer at a leader that replays."""
+less, a short lag counts as a replay, which costs a leadership and the node's readiness."""
 
 
 class MissedEntries:

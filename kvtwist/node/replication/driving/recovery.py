@@ -60,9 +60,7 @@ SETTINGS = RaftSettings(
 """The Raft settings of all replicas.
 
 Writing a large value may take longer than an election timeout. So a leader with a busy disk steps
-down only after ``stall_ticks``. With fewer, large values cause elections; with more, a leader whose
-disk hangs blocks writes for longer. With a lower ``quiesce_after_ticks``, groups sleep and wake
-between requests; with a higher one, idle groups send more heartbeats."""
+down only after ``stall_ticks``."""
 
 
 LOADS_MAX = 1 << 12

@@ -23,21 +23,17 @@ from kvtwist.storage.engine import Batch
 from kvtwist.storage.store import Store
 
 PROBE_SECONDS: Final = 1.0
-"""A disk that was not fast gets an empty sync after so long without one. More frequent probes add
-load to a slow disk. With rarer probes, its recovery is noticed later."""
+"""A disk that was not fast gets an empty sync after so long without one."""
 OPEN_READ_SECONDS: Final = 1.0
-"""A read that has run for longer counts by its age. With less, one late read makes a disk look
-slow. With more, a leader whose reads hang stays for longer."""
+"""A read that has run for longer counts by its age."""
 IDLE_SECONDS: Final = 2.0
-"""After so long without a read, a slow disk counts as fast, so that it gets another chance. With
-less, a gap between reads passes for a recovery. With more, a repaired disk leads again later."""
+"""After so long without a read, a slow disk counts as fast, so that it gets another chance."""
 REPORT_SECONDS: Final = 300.0
 """A member reports the speed of its reads for so long after they have saturated its disk. With
-less, the next leader has nothing to compare with, and blames a disk that is only as slow. With
-more, an old figure hides another disk that has become slow."""
+less, the next leader has nothing to compare with, and blames a disk that is only as slow."""
 EQUAL_REPORT_SECONDS: Final = 3600.0
 """`REPORT_SECONDS` while another member reports the speed of its reads too. With less, equally slow
-disks hand leadership over again sooner. With more, old figures hide a slow disk for longer."""
+disks hand leadership over again sooner."""
 
 
 class DiskSpeed(NamedTuple):

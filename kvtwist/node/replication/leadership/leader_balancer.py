@@ -35,14 +35,13 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.driving.replica import Replica
 
 BALANCE_TICKS: Final = 10
-"""The length of a round of balancing. Shorter rounds cost an idle node more CPU time. With longer
-rounds, a slow leader hands over later."""
+"""The length of a round of balancing."""
 HANDOVERS_MAX: Final = 8
 """So many groups are handed back to their owners in one round. Each transfer pauses writes, so more
-would interrupt more partitions at once. With fewer, the load takes longer to even out."""
+would interrupt more partitions at once."""
 DELAY_ROUNDS_MAX: Final = 128
 """The longest backoff between two hand-overs of a group. With less, a node that restarts again and
-again interrupts its partitions more often. With more, it leads later once it is stable."""
+again interrupts its partitions more often."""
 
 
 class LeaderBalancer:

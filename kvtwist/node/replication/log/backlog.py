@@ -12,14 +12,12 @@ from collections import deque
 from typing import Final
 
 BURST_TICKS: Final = 5
-"""There is no limit until a write has waited for so long. With less, a burst that would drain at
-once is refused. With more, the queue grows for longer before the limit applies."""
+"""There is no limit until a write has waited for so long."""
 QUEUE_TICKS: Final = 40
-"""The queue may hold the writes of so many ticks. With more, accepted writes time out in the log.
-With fewer, the limit throttles slow disks and links, whose commits take about that long."""
+"""The queue may hold the writes of so many ticks. With fewer ticks, the limit throttles slow disks
+and links, whose commits take about that long."""
 WRITES_MIN = 64
-"""So many writes may always wait. With fewer, a short stall refuses even a light load. With more,
-more writes get an unknown outcome when the group cannot commit."""
+"""So many writes may always wait."""
 _NO_LIMIT: Final = 1 << 29
 
 

@@ -32,38 +32,29 @@ from kvtwist.core.raft.log import total_bytes
 from kvtwist.core.raft_terms import SendMode
 
 LOG_ENTRIES_MAX = 2048
-"""A log with more entries for each partition of its group is cut to half. A higher limit needs more
-memory. With a lower limit, a follower needs a snapshot after a shorter absence."""
+"""A log with more entries for each partition of its group is cut to half."""
 LOG_BYTES_MAX = 1 << 20
-"""`LOG_ENTRIES_MAX` for the bytes of the log, with the same trade-off. A single entry may be
-larger."""
+"""`LOG_ENTRIES_MAX` for the bytes of the log. A single entry may be larger."""
 LOW_LOG_BYTES_MAX: Final = 16 << 10
-"""The limit on a low disk, where the values in old entries must not outlast their deletion. With a
-higher limit, deletes free less space. A lower limit costs more cuts."""
+"""The limit on a low disk, where the values in old entries must not outlast their deletion."""
 HELD_LOG_FACTOR = 32
-"""For active followers the log may grow to so many times its limit. With less, a burst of writes
-makes a slower follower need a snapshot. With more, that follower costs the leader more memory."""
+"""For active followers the log may grow to so many times its limit."""
 CATCH_UP_LOGS_BYTES_MAX = 256 << 20
-"""For their holds, the logs of a node may grow to so many bytes together. More needs more memory.
-With less, a copy under load is outdated before it ends, and begins again."""
+"""For their holds, the logs of a node may grow to so many bytes together. With less, a copy under
+load is outdated before it ends, and begins again."""
 REPLAY_DATA_BYTES_MIN = 1 << 20
-"""With less data for each partition, a copy is so cheap that no log is held for a replay. A higher
-threshold causes more copies. With a lower threshold, small groups hold logs and gossip their
-matches too."""
+"""With less data for each partition, a copy is so cheap that no log is held for a replay. With a
+lower threshold, small groups hold logs and gossip their matches too."""
 REPLAYED_ENTRY_BYTES_MIN = 256
-"""In a replay, a smaller entry takes about as much time and memory as one of this size. With less,
-a replay of many small entries is chosen although a copy is faster. With more, the reverse
-happens."""
+"""In a replay, a smaller entry takes about as much time and memory as one of this size."""
 CUT_ENTRIES_MAX = 1 << 15
 """One cut drops at most so many entries. Dropping a million at once would stop the reactor for an
-election timeout. With a lower limit, a long log needs more cuts to shrink."""
+election timeout."""
 INACTIVE_TICKS = 40
-"""A follower that has sent nothing for so long is not active. With less, a short pause costs a
-follower its hold. With more, the log grows for longer for a dead follower."""
+"""A follower that has sent nothing for so long is not active."""
 _CUTS_PER_LIMIT = 8
 """Each cut drops at least this fraction (1/8) of the limit, because each cut costs the disk a
-write. A larger number allows more such writes. With a smaller number, entries that nobody needs
-stay for longer."""
+write."""
 
 
 class Match(NamedTuple):

@@ -27,22 +27,18 @@ from kvtwist.node.replication.messaging.bulk_link import HUGE_BYTES, LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
 """Large writes wait while the log has more uncommitted bytes. With a higher limit, a lock's renewal
-waits behind more bytes. With a lower limit, fewer large values are in flight, which slows down a
-bulk load."""
+waits behind more bytes."""
 ROUND_BYTES = 8 << 20
 """So much goes on in each round, however long the log is. A round takes a round trip, so this is
-the least that a distant leader commits in one. Smaller rounds lower that throughput, and larger
-rounds delay small writes for longer."""
+the least that a distant leader commits in one."""
 WAITING_BYTES_MAX = 56 << 20
 """With the bytes in the log, this is Raft's ``uncommitted_bytes_max``. Further writes are refused.
-A higher limit needs more memory, and a lower limit refuses bursts that a log of their own would
-accept."""
+A lower limit refuses bursts that a log of their own would accept."""
 PAUSE_PART = 0.25
-"""The rest before a huge write is this part of the time for which that write was the next in turn.
-A longer rest slows down bulk loads, and a shorter one lets fewer small writes through."""
+"""The rest before a huge write is this part of the time for which that write was the next in
+turn."""
 _REQUEST_BYTES = 256
-"""A waiting write counts so much more than its values, so that deletes are bounded too. With less,
-more small writes can wait than the limit has memory for. With more, they are refused sooner."""
+"""A waiting write counts so much more than its values, so that deletes are bounded too."""
 
 
 def _uses(command: Logged) -> dict[bytes, bool]:

@@ -24,13 +24,11 @@ ENTRY_BYTES_MAX = entry_bytes_for(MEMBER_BOXES)
 """A longer entry is refused, because it would not fit into a message to the followers."""
 
 TICK_SECONDS_MAX: Final = 1.0
-"""A longer time between two ticks does not count as log time: the process was frozen. With a higher
-limit, a freeze uses up more of each TTL. With a lower limit, records expire late on a busy node."""
+"""A longer time between two ticks does not count as log time: the process was frozen."""
 
 DEPOSED_TICKS: Final = 10
 """After a replica has lost the leadership, its writes wait so long for the next leader to commit
-them. That mostly happens after a planned hand-over. Then their outcome is unknown. With less, more
-writes end as unknown although they commit. With more, clients of a deposed leader retry later."""
+them. That mostly happens after a planned hand-over. Then their outcome is unknown."""
 
 _DEPOSED: Final = "the leader was deposed before the write was committed"
 

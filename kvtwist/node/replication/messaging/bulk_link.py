@@ -29,20 +29,15 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 from kvtwist.wire.codecs.raft_codec import ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX, Item
 
 LARGE_BYTES: Final = 64 << 10
-"""Messages with more bytes of entries use the bulk link, so that no node heartbeat waits for them.
-With a higher threshold, node heartbeats wait behind longer messages. With a lower threshold,
-ordinary appends queue behind large values and snapshots."""
+"""Messages with more bytes of entries use the bulk link, so that no node heartbeat waits for
+them."""
 HUGE_BYTES: Final = 6 << 20
-"""A larger append waits for a tick (rule 4), and marks the node as busy. With a higher threshold,
-encoding delays heartbeats without that grace. With a lower threshold, more appends are limited to
-one in a tick, and failures are noticed late more often."""
+"""A larger append waits for a tick (rule 4), and marks the node as busy."""
 BULK_TICKS: Final = 20
 """A replica's appends stay on this queue for so long after a large one (rule 1). With less, an
-append on the control link may overtake earlier ones. With more, small appends share the bulk link
-for longer."""
+append on the control link may overtake earlier ones."""
 _HEADER_BYTES_MAX: Final = 128
-"""An upper bound for the bytes of an append besides its entries. With less, a box could exceed the
-room that was checked. With more, fewer appends share a box."""
+"""An upper bound for the bytes of an append besides its entries."""
 
 
 def is_large(message: AppendRequest) -> bool:

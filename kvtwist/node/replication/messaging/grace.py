@@ -18,14 +18,12 @@ from kvtwist.node.ticks import TICK_SECONDS
 
 BUSY_TICKS: Final = 60
 """A node counts as busy for so long after an overload or a huge value. With less, the grace could
-end before the value is written again, when the state is saved. With more, real failures are noticed
-late for longer."""
+end before the value is written again, when the state is saved."""
 LATE_TICKS: Final = 5
-"""A node heartbeat is late after so many ticks; one is due every four. With fewer, punctual members
-would be excused. With more, an election timeout could pass before the first excuse."""
+"""A node heartbeat is late after so many ticks; one is due every four. With more ticks, an election
+timeout could pass before the first excuse."""
 EXCUSED_TICKS_MAX: Final = 20
-"""A member is excused for at most so long after its last node heartbeat. With more, a frozen or cut
-off member is noticed later. With less, one long step of a busy member causes elections."""
+"""A member is excused for at most so long after its last node heartbeat."""
 
 
 class Grace:

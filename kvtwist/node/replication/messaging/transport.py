@@ -52,18 +52,15 @@ from kvtwist.wire.link.link import Link
 NODE_HEARTBEAT_SECONDS: Final = 0.195
 """The interval between node heartbeats. It is in seconds, because a busy node misses ticks. It is a
 little less than four ticks, because ticks are not exact. With a longer interval, one late heartbeat
-comes closer to an election timeout. A shorter interval wakes idle nodes more often."""
+comes closer to an election timeout."""
 NEWS_TICKS: Final = 20
-"""So often does a node pass on the sync histories that have changed. A shorter interval costs more
-messages. With a longer interval, the members' evidence of a rolled-back disk is older."""
+"""So often does a node pass on the sync histories that have changed."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
 """So many connections of one member accept large boxes: its two links, and earlier connections that
-are not closed yet. With more, one member can occupy more memory. With fewer, a link in use could
-refuse entries after a reconnect."""
+are not closed yet."""
 HOSTS_MAX: Final = 16
 """So many IP addresses of one member are logged. A member has one or two. More of them are an
-attack, which must not fill the log. With a lower limit, the log could miss the address of an
-impostor."""
+attack, which must not fill the log."""
 
 _log = Logger(namespace="kvtwist.node")
 

@@ -26,12 +26,10 @@ from kvtwist.storage.states import items_end, scan_end, scan_group
 from kvtwist.storage.store import Store
 
 PAGES_PER_JOB_MAX = 32
-"""A trip to the store's thread takes no further read once it has so many pages. With more, the
-first page waits longer for the last. With fewer, small pages need more trips."""
+"""A trip to the store's thread takes no further read once it has so many pages."""
 PAGES_PER_VIEW_MAX = 64
-"""At most so many partitions of a shared log are read from one view. With more, one scan occupies
-the store's thread for longer. With fewer, more partitions are read one by one, at different
-moments."""
+"""At most so many partitions of a shared log are read from one view. With fewer, more partitions
+are read one by one, at different moments."""
 
 _Parts: TypeAlias = Sequence[tuple[Partition, ScanRange]]
 
