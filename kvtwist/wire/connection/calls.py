@@ -28,23 +28,18 @@ from kvtwist.wire.connection.timeouts import Timeouts
 BUSY_TEXT: Final = "the node is overloaded; kvcli top shows where its load comes from"
 BUSY_SECONDS: Final = 10.0
 """A peer counts as busy for so long after it has reported a lack of CPU time. It must exceed the
-`NOTICE_SECONDS` between two reports, or the client would retry early between them. With more, the
-client stays patient for longer after the overload has ended."""
+`NOTICE_SECONDS` between two reports, or the client would retry early between them."""
 BUSY_EXTRA_SECONDS: Final = 2.5
-"""An attempt at a busy peer gets so much more time, since a wait there costs less than a retry.
-With less, retries add to the overload. With more, a call leaves a busy peer that has failed
-later."""
+"""An attempt at a busy peer gets so much more time, since a wait there costs less than a retry."""
 NOTICE_TAG: Final = b"0"
 """No request has this tag. An error with it says that the peer is busy, and an answer says that
 the peer is receiving a long box."""
 NEAR_SECONDS: Final = 0.05
 """The timeout of each attempt allows for a round trip of this length. Only the excess of a longer
-round trip extends a deadline. With a larger value, attempts at distant peers time out early; with a
-smaller value, the round trip to near peers counts twice."""
+round trip extends a deadline."""
 TRANSFER_GAP_SECONDS: Final = 0.3
 """A transfer counts as under way for so long after its last progress. It must exceed the
-`PROGRESS_SECONDS` between two notices, or a steady upload would seem to stop. With more, a dead
-connection passes for a slow one for longer."""
+`PROGRESS_SECONDS` between two notices, or a steady upload would seem to stop."""
 _TOO_SLOW: Final = "the connection was still transferring data"
 
 

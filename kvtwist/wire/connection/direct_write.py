@@ -20,7 +20,7 @@ from kvtwist.wire.net.tls_transport import TlsTransport
 
 DIRECT_BYTES_MAX = 1 << 16
 """The longest direct write. What the socket does not accept is copied, and for longer data this
-copy would cost too much. With a lower limit, more writes pay for the transport's system calls."""
+copy would cost too much."""
 
 
 def write_directly(transport: Any, data: bytes) -> bytes:

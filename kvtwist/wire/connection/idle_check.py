@@ -20,8 +20,7 @@ from kvtwist.wire.connection.reader import BoxDispatcher
 
 BETWEEN_BYTES_MAX = 2 * FRAGMENT_BYTES_MAX
 """How much a kvtwist peer can send between two fragments of a box, at most. These are a burst of
-small boxes, and a part of the next fragment. With a smaller allowance, a healthy peer could be
-dropped as too slow. With a larger one, a stalled box holds its memory for longer."""
+small boxes, and a part of the next fragment."""
 
 
 class _Observation(NamedTuple):

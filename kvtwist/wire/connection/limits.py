@@ -46,8 +46,8 @@ class ConnectionLimits:
 DEFAULT_LIMITS: Final = ConnectionLimits()
 
 VALUE_BYTES_MAX_MAX: Final = 256 << 20
-"""The largest possible setting of ``value_bytes_max``. Clients read values of this size. A higher
-value lets one box occupy more memory. With a lower value, stored values could become unreadable."""
+"""The largest possible setting of ``value_bytes_max``. Clients read values of this size. With a
+lower value, stored values could become unreadable."""
 
 MEMBER_BOXES: Final = BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX)
 """Limits for boxes from other members, whatever the node's own settings are.

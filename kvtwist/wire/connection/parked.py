@@ -9,8 +9,7 @@ from twisted.internet.defer import Deferred
 
 ENDED_PER_TICK_MAX: Final = 50
 """So many overdue polls end at one tick, and the others at the next ticks. More at once would delay
-the node's heartbeats, and the peer's other requests, because the peer asks again for each. With
-fewer, polls end further past their deadlines."""
+the node's heartbeats, and the peer's other requests, because the peer asks again for each."""
 
 
 class ParkedRequests:

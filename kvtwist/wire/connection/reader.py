@@ -29,12 +29,10 @@ from kvtwist.wire.overload.run_queue import RunQueue
 
 INVALID_BOXES_MAX: Final = 100
 """How many useless boxes a connection may have: boxes that are neither a request nor an answer, and
-requests to an end without responders. A higher limit lets a broken peer cause more work and more
-unread errors. A lower limit drops a peer for a few stray boxes."""
+requests to an end without responders."""
 ANSWERS_LEFT_MIN: Final = 8
 """A batch is sent early only while at least so many received answers wait to be handled. With
-fewer, the time saved is not worth another write and another round of Raft. With a higher threshold,
-the peer is idle more often."""
+fewer, the time saved is not worth another write and another round of Raft."""
 
 
 class BoxDispatcher:

@@ -31,8 +31,7 @@ from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX, PIECE_BYTES_MAX, c
 
 BURST_BYTES: Final = 1 << 16
 """How many bytes of small boxes a burst has. Then Twisted's transports accept no more. A larger
-burst would wait in the transport, where no request can be withdrawn. Smaller bursts need more
-writes."""
+burst would wait in the transport, where no request can be withdrawn."""
 
 _ASK_KEY: Final = bytes((0, len(ASK))) + ASK
 _COMMAND_KEY: Final = bytes((0, len(COMMAND))) + COMMAND

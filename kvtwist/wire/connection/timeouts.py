@@ -18,14 +18,12 @@ from kvtwist.wire.clock import Ticker
 _log = Logger(namespace="kvtwist.wire")
 
 TICK_SECONDS: Final = 0.05
-"""A timeout may come this much too late. A shorter tick wakes the process more often."""
+"""A timeout may come this much too late."""
 PAUSE_SECONDS_MIN: Final = 0.25
-"""A longer time between two ticks means that this process was blocked or suspended. With a lower
-threshold, ordinary lag would extend deadlines. With a higher threshold, nodes are blamed for short
-pauses of this process."""
+"""A longer time between two ticks means that this process was blocked or suspended."""
 PAUSE_GRACE_SECONDS: Final = 0.5
 """After a pause, overdue requests get at most so much more time. With less, they fail before they
-could be sent or their answers read. With more, a real timeout is reported later."""
+could be sent or their answers read."""
 
 
 class Expiring(Protocol):

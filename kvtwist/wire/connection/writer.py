@@ -19,9 +19,7 @@ from kvtwist.wire.connection.send_queue import SendQueue, tag_of_request
 from kvtwist.wire.write_batch import WriteBatch
 
 BATCH_BYTES_MAX: Final = 1 << 16
-"""A batch with more bytes is written at once, so that the transport can say when it is full. With a
-higher limit, more answers pile up for a peer that does not read. A lower limit costs more system
-calls."""
+"""A batch with more bytes is written at once, so that the transport can say when it is full."""
 
 
 class ConnectionWriter:

@@ -89,7 +89,7 @@ class LinkTimes:
 DEFAULT_TIMES = LinkTimes()
 SECOND_IDLE_SECONDS = 15.0
 """A second connection stays open for so long after its last use. With less, it may close between
-two renewals of a lock. With more, it occupies one of the node's connections for longer."""
+two renewals of a lock."""
 
 
 class Link:

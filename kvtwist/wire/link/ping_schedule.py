@@ -13,15 +13,13 @@ from kvtwist.wire.connection.connection import Connection
 
 BUSY_KEEPALIVE_SECONDS: Final = 3.75
 """An overloaded node gets a ping at the first tick after the client has sent nothing for so long.
-Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``. A longer time
-could get the connection closed as idle, and a shorter time adds to the overload."""
+Nodes look for idle connections every 5 s, so this satisfies any ``idle_seconds_max``."""
 RARE_KEEPALIVE_SECONDS: Final = 7.75
-"""`BUSY_KEEPALIVE_SECONDS` for a node that has asked for rare pings. A shorter time costs a node
-with thousands of idle clients more CPU time. A longer time notices a frozen node later, and must
-stay under 15 s, the least ``idle_seconds_max`` of a node that asks."""
+"""`BUSY_KEEPALIVE_SECONDS` for a node that has asked for rare pings. It must stay under 15 s, the
+least ``idle_seconds_max`` of a node that asks."""
 BUSY_EXTRA_TICKS: Final = 2
 """Calls wait so many more ticks before an overloaded node gets a ping. Such a node answers late, so
-with fewer ticks, pings would add to its load. With more, its failure is noticed later."""
+with fewer ticks, pings would add to its load."""
 
 
 class RegularPings:

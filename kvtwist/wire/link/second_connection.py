@@ -24,15 +24,13 @@ from kvtwist.wire.net.endpoint import Dialer, OneProtocol
 
 HELLO_SECONDS: Final = 3.0
 """The timeout of the second connection's `Hello`. With less, the handshake fails on the congested
-links that need the connection. With more, a failed attempt is replaced later."""
+links that need the connection."""
 SILENT_SECONDS: Final = 1.0
 """The second connection gets no pings, and counts as dead if a request meets so much more silence
-than its `Hello`. With less, one slow answer discards it. With more, further renewals are sent into
-a dead connection."""
+than its `Hello`."""
 GRACE_SECONDS: Final = 0.2
 """The first connection gets so much more time to answer, because a peer that resumes may answer the
-new connection first. With less, a working connection is closed. With more, a dead one is replaced
-later."""
+new connection first."""
 
 
 class SecondConnection:

@@ -16,7 +16,7 @@ from kvtwist.wire.tls import NODE_HOST, Tls
 
 HANDSHAKE_SECONDS_MAX = 5.0
 """The timeout of the TLS handshake. With less, clients of a busy node give up and add further
-handshakes to its load. With more, a frozen node holds up the attempt for longer."""
+handshakes to its load."""
 
 
 @implementer(IStreamClientEndpoint)

@@ -11,14 +11,11 @@ from typing import Any, Final
 from kvtwist.wire.connection.connection import Connection
 
 PROBE_SECONDS: Final = 0.2
-"""If an answer is expected and nothing arrives for so long, the peer gets an extra ping. With less,
-ordinary slow answers cause pings. With more, a request waits longer at a frozen peer."""
+"""If an answer is expected and nothing arrives for so long, the peer gets an extra ping."""
 ANSWER_SECONDS: Final = 0.5
-"""The peer is silent if nothing arrives for so long after a ping, on top of the round trip. With
-less, a short pause of the peer counts as silence. With more, requests leave a frozen peer later."""
+"""The peer is silent if nothing arrives for so long after a ping, on top of the round trip."""
 REPORT_SECONDS: Final = 0.15
-"""The interval at which a lasting silence is reported again. A shorter interval costs more timers
-and callbacks. With a longer interval, the owner of the link reacts later."""
+"""The interval at which a lasting silence is reported again."""
 
 
 class Silence:

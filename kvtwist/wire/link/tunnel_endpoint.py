@@ -25,9 +25,7 @@ from kvtwist.wire.net.endpoint import Dialer, OneProtocol, endpoint
 from kvtwist.wire.tls import Tls
 
 STEP_SECONDS: Final = 2.0
-"""The timeout of each step. A relay needs up to half of it to connect. With less, the client could
-give up before the relay reports its result. With more, a frozen relay holds up the attempt for
-longer."""
+"""The timeout of each step. A relay needs up to half of it to connect."""
 
 
 @implementer(IStreamClientEndpoint)

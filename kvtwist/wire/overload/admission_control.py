@@ -41,44 +41,32 @@ from kvtwist.wire.request_kinds import (
 from kvtwist.wire.write_batch import WriteBatch
 
 WAIT_PART: Final = 1 / 3
-"""The part of its timeout for which a request may wait. With more, an admitted request has too
-little time to commit; with less, more requests are refused. Clients compute the
-``timeout_ms`` of their scans from this value, so do not change it."""
+"""The part of its timeout for which a request may wait. Clients compute the ``timeout_ms`` of their
+scans from this value, so do not change it."""
 BEHIND_SECONDS_MAX: Final = 2 * ITERATION_SECONDS
 """A node that is behind for so long is overloaded. A pause counts as `ITERATION_SECONDS`. With half
-of this time, a single pause would be an overload. With more, refusals begin later."""
+of this time, a single pause would be an overload."""
 OVERLOAD_SECONDS: Final = 5.0
-"""A node may refuse requests for so long after it was overloaded. With less, each short relief ends
-the refusals. With more, a node that has recovered refuses requests after a single pause."""
+"""A node may refuse requests for so long after it was overloaded."""
 ENGINE_POLL_SECONDS: Final = 0.005
-"""How often a full engine is checked for room. A shorter interval spends CPU time on polling, and a
-longer one leaves the engine idle while requests wait."""
+"""How often a full engine is checked for room."""
 MEASURE_EVERY: Final = 16
-"""Iterations are measured after so many requests, since a timer for each would cost too much. With
-a larger number, slow iterations of few requests go unnoticed."""
+"""Iterations are measured after so many requests, since a timer for each would cost too much."""
 TURN_WEIGHT_MAX: Final = 16
-"""A caller's turn ends at this weight. Shorter turns share fewer writes and reads of a socket.
-Longer turns make the other callers wait longer."""
+"""A caller's turn ends at this weight."""
 SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
-"""A heavier request is large. One that adds a job and a few keys is small. With a lower limit, such
-a request would wait for the debt. With a higher limit, heavier requests would use up the budget of
-the small ones."""
+"""A heavier request is large. One that adds a job and a few keys is small."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all.
-With less, small requests starve large ones. With more, both kinds together exceed the budget
-further."""
+With less, small requests starve large ones."""
 READ_ITERATIONS: Final = 5
-"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations. With
-fewer, admitted reads time out. With more, reads that could succeed are refused."""
+"""A read may wait longer than `WAIT_PART`, while it has time left for so many iterations."""
 ITERATIONS: Final = 8
-"""A request should have time for so many iterations, which is twice what it usually needs. A larger
-number shortens the iterations, and so the batches. With a smaller number, requests with short
-timeouts expire after their admission."""
+"""A request should have time for so many iterations, which is twice what it usually needs."""
 TRANSACTION_ITERATIONS: Final = 24
 """`ITERATIONS` for a transaction, which needs more steps."""
 FORWARDER_SHARE: Final = 16
-"""A member that forwards requests gets the turns of so many clients. With fewer, the clients behind
-that member get less than direct clients. With more, they crowd out direct clients."""
+"""A member that forwards requests gets the turns of so many clients."""
 
 _MANY: Final = (commands.GetMany, commands.PutMany, commands.AddMany, commands.DeleteMany)
 _SCANS: Final = (commands.Scan, commands.ScanReverse, commands.ScanMany, commands.ReadChanges)

@@ -10,22 +10,20 @@ from typing import Final
 
 ITERATION_SECONDS: Final = 0.15
 """The usual target for the length of an iteration. Longer iterations delay heartbeats, and members
-that are silent for half a second lose their leaderships. Shorter ones make smaller batches."""
+that are silent for half a second lose their leaderships."""
 ITERATION_SECONDS_MIN: Final = 0.04
 """The shortest target. Short iterations make small batches, which cost more. With a higher floor,
 requests with short timeouts would expire before their commit."""
 BUDGET_MIN: Final = 4.0
-"""The lowest budget. Growth is proportional, so a lower budget recovers more slowly. With a higher
-floor, a slow node could not keep its iterations short."""
+"""The lowest budget. Growth is proportional, so a lower budget recovers more slowly."""
 BUDGET_MAX: Final = 4096.0
 """The highest budget, and the first. A higher one lets a burst block the reactor for longer before
-anything is measured. A lower one makes smaller batches on a fast machine."""
+anything is measured."""
 GROWTH_PER_SECOND: Final = 0.5
 """The part by which the budget grows in a second. The cost of a request shows only after many
-iterations, so faster growth would overshoot. Slower growth keeps batches small for longer."""
+iterations, so faster growth would overshoot."""
 BURST_MIN: Final = 64.0
-"""The budget falls below this only after an iteration that was really too long. With less, a small
-burst at an idle node would wait. With more, a sudden flood makes a longer first iteration."""
+"""The budget falls below this only after an iteration that was really too long."""
 
 
 class Budget:

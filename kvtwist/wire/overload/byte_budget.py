@@ -11,16 +11,13 @@ from typing import Final
 
 ITERATION_BYTES: Final = 60 << 10
 """The bytes by which the bucket drains in each iteration. With more than a connection moves, values
-pile up in the log. With less, writes wait while the connections to followers are idle."""
+pile up in the log."""
 BURST_BYTES: Final = 8 * ITERATION_BYTES
-"""The size of the bucket. A larger bucket puts more bytes ahead of each small write in the log. A
-smaller bucket makes short bursts wait."""
+"""The size of the bucket. A larger bucket puts more bytes ahead of each small write in the log."""
 COUNTED_BYTES_MAX: Final = 4 * BURST_BYTES
-"""A larger value delays other requests no longer than one of this size. With a higher cap, one huge
-value stops other writes for longer. With a lower cap, more of its bytes go uncounted."""
+"""A larger value delays other requests no longer than one of this size."""
 UNLIMITED_CALLERS_MAX: Final = 4
-"""The congestion windows of so few clients are limit enough. With a larger number, more clients can
-fill the log unchecked. With a smaller number, a bulk load by a few clients is throttled."""
+"""The congestion windows of so few clients are limit enough."""
 
 
 class ByteBudget:

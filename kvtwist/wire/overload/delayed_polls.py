@@ -15,8 +15,7 @@ from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.overload.admission_control import AdmissionControl
 
 TIMEOUT_MS_MIN: Final = 1000
-"""A poll with a shorter timeout asks for a prompt answer. With a lower threshold, such polls would
-be delayed too. With a higher threshold, more polls bypass admission."""
+"""A poll with a shorter timeout asks for a prompt answer."""
 
 
 class DelayedPolls:

@@ -18,25 +18,18 @@ READ_SECONDS: Final = 0.15
 """The time for all reads from clients in one iteration. More delays the node's heartbeats and
 commits. With less, requests stay unread in the sockets, where the node cannot even refuse them."""
 SLICE_SECONDS: Final = 0.02
-"""The time for one read while no other connection waits. A longer slice lets one client delay all
-others. A shorter slice splits bursts into smaller batches."""
+"""The time for one read while no other connection waits."""
 CROWDED_SLICE_SECONDS: Final = 0.002
-"""The time for a read while other connections wait. One reactor iteration can have many reads. With
-a longer slice, fewer connections get a turn in an iteration. With a shorter slice, more time goes
-into pausing and resuming them."""
+"""The time for a read while other connections wait. One reactor iteration can have many reads."""
 OVERDUE_SECONDS: Final = 1.0
 """In a flood, a connection in `RunQueue.on_overdue` is closed after so long without a read. With
-more, the node parses attempts that have timed out. With less, it drops clients that still wait."""
+more, the node parses attempts that have timed out."""
 FLOOD_CONNECTIONS_MIN: Final = 16
-"""So many waiting connections are a flood. With a lower threshold, a few clients with long bursts
-would be dropped. With a higher threshold, a flood from fewer clients would go on."""
+"""So many waiting connections are a flood."""
 DECAY: Final = 0.9
-"""In each iteration, the time that a connection has used counts less by this factor. With a smaller
-factor, a flooding client soon counts as light again. With a larger factor, one burst puts a client
-last for longer."""
+"""In each iteration, the time that a connection has used counts less by this factor."""
 FORGOTTEN_SECONDS: Final = 1e-4
-"""A connection whose used time has decayed to this is forgotten. A lower threshold keeps more
-entries to update in each iteration. A higher threshold makes light connections look alike."""
+"""A connection whose used time has decayed to this is forgotten."""
 
 
 class RunQueue:
