@@ -85,14 +85,20 @@ class Attempt:
             if index in led.replica.transactions.coordinated:
                 self._recovery.finish(led, index)
             else:
+                # The entry is applied, but has not committed this attempt: it has failed or was
+                # refused, or the session has answered with the result of an earlier attempt.
                 self._abort()
             request.conclude(answer)
             return
         self._end()
         if self._is_proposed:
+            # The `Commit` may still be applied, so an abort could undo half of a committed
+            # transaction. The intents stay until `Recovery` finds the outcome in the log.
             led.lose_track_of(index)
             request.lost(error)
         else:
+            # No `Commit` has this id, and none will. So a new attempt cannot apply the transaction
+            # twice.
             self._abort()
             await self._begin_again(error)
 
@@ -197,6 +203,8 @@ class Attempt:
             voted = await self._participants.prepare(number, step, self._deadline, request.age)
         except KvtwistError as failed:
             error = failed.with_traceback(None)
+        # Only these two answers say that the partition has locked nothing. After any other error it
+        # may have, so an abort must reach it. A delayed copy of the `Prepare` becomes an orphan.
         if isinstance(error, KeyLocked) or (voted is not None and voted.index == ABORT):
             del self._may_lock[number]
         elif self._is_aborted:  # the first `Resolve` may have come before the `Prepare`
@@ -280,15 +288,23 @@ class Attempt:
             self._recovery.discard(number, self._home, self._index)
 
     async def _begin_again(self, error: KvtwistError) -> None:
+        """Hand the request back to the router, after an attempt that has proposed no `Commit`.
+
+        The request keeps its age, so it becomes the oldest in the end, which no other transaction
+        wounds.
+        """
         request, router = self._request, self._router
         request.is_sent = False
         self._participants.ages.remember(request.write_id, request.age)
         if isinstance(error, Wounded):
+            # No pause is needed: the next attempt queues behind the older transaction, or is
+            # refused while a backup begins.
             router.resume(request, None)
         elif isinstance(error, KeyLocked):
             request.last_error = error
             request.conflicts += 1
             await router.pause(request.conflicts - 2)
+            # With too little time for another wait, the client gets *error*.
             router.resume(request, error)
         else:
             request.last_error = str(error)
@@ -296,4 +312,6 @@ class Attempt:
                 error = copy(error)  # other requests may have got the same one
                 error.missing_votes = request.missing_votes
             await router.pause(0)
+            # The router retries `NotLeader` and `Unavailable`, or leaves that to the node that has
+            # forwarded the request. Other errors go to the client.
             request.lost(error)

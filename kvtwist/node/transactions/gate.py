@@ -68,6 +68,8 @@ class Gate:
         """
         if ticket.missing:
             self._dequeue(ticket)
+        # A ticket stays in `_admitted` during its `admit`, so a call from there leaves the loop
+        # below to the outer call.
         is_nested = bool(self._admitted)
         for key in ticket.taken:
             self._taken[key] -= 1
@@ -76,6 +78,7 @@ class Gate:
                     self._seconds[key] = max(took_seconds, 0.9 * self._seconds.get(key, 0.0))
                 oldest = self._waiting[key][0]
                 self._dequeue(oldest)
+                # It gets this place, but may then wait for its next key.
                 if self.enter(oldest):
                     self._admitted.append(oldest)
             elif not self._taken[key]:

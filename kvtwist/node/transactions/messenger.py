@@ -40,6 +40,13 @@ class Messenger:
     ) -> Arguments:
         """Try one member after the other, also if the outcome is unknown.
 
+        A repeated `Prepare` gets the vote of the intent that exists, and a repeated `Resolve` finds
+        no intent. If a delayed `Prepare` locks the keys again, its intent has a new vote, which no
+        `Resolve` commits. The other commands write nothing.
+
+        Unlike elsewhere, `Unavailable` from here does not mean that nothing was done: an attempt
+        without an answer may have been applied.
+
         :param here: does the work if this node leads.
         """
         router, arguments = self._router, {"partition": number, "relay": True, **arguments}
@@ -50,15 +57,21 @@ class Messenger:
             leader = leaders.leader_of(number, refused)
             target = leader or leaders.relay_for(number, refused)
             if target is None:
+                # No live member is left to try. An election may change their answers, so all get
+                # another turn.
                 refused.clear()
             else:
                 try:
                     if target.name == self._name:
                         answer = await here()
                     else:
+                        # The router stops waiting when it knows another leader for *led*. For a
+                        # relay or a second choice, that could be at once.
                         led = (number,) if leader and not refused else ()
                         answer = await router.forward(command, arguments, target, led, deadline)
                 except KeyLocked:
+                    # It is an `Unavailable`, but the leader has answered, and has waited for the
+                    # lock already. The transaction must free its other keys before it waits again.
                     raise
                 except (Unavailable, NotLeader, OutcomeUnknown) as error:
                     why = str(error)
@@ -67,12 +80,14 @@ class Messenger:
                         leaders.learn(number, error.leader)
                 else:
                     self._failed.discard(number)
+                    # Only a relay names the leader.
                     if answer.get("leader"):
                         leaders.learn(number, answer["leader"])
                     return answer
             await router.pause(attempt)
             if router.is_expired(deadline) or attempt + 1 == attempts_max:
                 break
+        # Later transactions can then probe the partition before they lock keys elsewhere.
         self._failed.add(number)
         raise Unavailable(f"partition {number} of the transaction is unavailable: {why}")
 

@@ -123,6 +123,8 @@ class Participants:
         if isinstance(step, Prepare) and step.part.is_cleanup:
             arguments["cleanup"] = True
         here = partial(self._step, number, step, deadline, age)
+        # Giving up a `Prepare` frees the transaction's other keys. Giving up a `Resolve` would only
+        # keep keys locked.
         attempts = PREPARE_ATTEMPTS if isinstance(step, Prepare) else None
         return await self.messenger.ask(
             number, TransactionStep, arguments, deadline, here, attempts
@@ -203,17 +205,22 @@ class Participants:
         replica, id = self._partitions.leading_replica(number), (resolve.home, resolve.index)
         queue = replica.lock_queue
         queue_entry = queue.of_transactions.get(id)
+        # A `Prepare` that still waits in the queue is refused here, and never reaches the log.
         is_proposed = queue_entry is not None and not queue.refuse(queue_entry)
         if resolve.vote == ABORT and not is_proposed and id not in replica.transactions.intents:
+            # Nothing is locked, so the abort needs no log entry.
             return
         resolving = self.propose(number, resolve)
         if queue_entry is not None:
+            # The next `Prepare` follows this entry in the log, so it need not wait for the commit.
             queue.release(queue_entry)
         await resolving
 
     async def _vote_in_turn(self, number: int, step: Prepare, deadline: float, age: int) -> Voted:
         replica, id = self._partitions.leading_replica(number), (step.home, step.index)
         queue = replica.lock_queue
+        # The messenger may send a `Prepare` twice. If the earlier copy still waits, this one
+        # replaces it. If that copy holds the keys, this one would wait for its own transaction.
         earlier = queue.of_transactions.get(id)
         if (earlier and not queue.refuse(earlier)) or id in replica.transactions.intents:
             return await self._vote(number, step, deadline)  # a copy of it has had its turn
@@ -229,9 +236,11 @@ class Participants:
             queue.release(queue_entry)
             raise
         queue_entry.is_prepared = voted.index != ABORT
+        # A part that fails early makes no intent, so no `Resolve` will free its keys.
         if not queue_entry.is_prepared:
             queue.release(queue_entry)
         self._leaderships.of(replica).had_quorum_at = self._router.seconds()
+        # `_wound` has ignored the wounds before the vote.
         if queue_entry.is_wounded:
             self._wound(queue_entry)
         return voted
@@ -247,8 +256,10 @@ class Participants:
                 raise
             if isinstance(answer, Voted):
                 return answer
+            # A transaction waits only for a lower id, so these waits form no cycle.
             if not isinstance(answer, Locked) or answer.holder > (step.home, step.index):
                 raise error_of(answer)
+            # The refused entry has locked nothing, so the step can be proposed again.
             released: Deferred[KvtwistError | None] = Deferred()
             self._partitions.leading_replica(number).lock_waits.wait(answer, released.callback)
             if await released is not None or self._router.is_expired(deadline):

@@ -66,6 +66,8 @@ class Recovery:
         ids = [*transactions.intents, *((led.number, index) for index in transactions.coordinated)]
         led.since = {id: led.since.get(id, now) for id in ids}
         for index, each in [*transactions.coordinated.items()]:
+            # It is committed, but nobody resolves it: an earlier leader has decided it, or its
+            # attempt has lost track of the `Commit`. `begin_decide` ends those without votes.
             if each.votes and index not in led.busy:
                 self.finish(led, index)
         oldest = min([led.since.get((led.number, index), 0.0) for index in led.resolved] or [now])
@@ -73,6 +75,7 @@ class Recovery:
             self.run(self._forget(led))
         orphans: dict[int, list[int]] = {}
         for home, index in transactions.intents:
+            # Age proves no abort, because the home may have committed. It is only a reason to ask.
             if home != led.number and now - led.since[home, index] >= ORPHAN_SECONDS:
                 orphans.setdefault(home, []).append(index)
         for home, old in orphans.items():
@@ -106,7 +109,11 @@ class Recovery:
             self.run(self._resolve(led, number, Resolve(0, led.number, index, vote)))
 
     async def _resolve(self, led: Leadership, number: int, resolve: Resolve) -> None:
-        """It goes on until it is done, or the next leader takes over."""
+        """It goes on until it is done, or the next leader takes over.
+
+        The transaction is committed, so no error is final. If a try without an answer was applied,
+        the next try finds no intent, and changes nothing.
+        """
         while led.is_current:
             try:
                 await self._participants.resolve(number, resolve, self._deadline())
