@@ -160,6 +160,8 @@ class HotTransactions(GroupCommit[_Call]):
         may_share = len(hot) > 1 and seconds >= TIMEOUT_SECONDS_MIN and self._takes_locks(hot)
         if may_share and self._abandoned.by_partition:  # rule 5: their aborts may need others
             may_share = self._abandoned.partitions_of(keys - hot) <= self._partitions_of(hot)
+        # A write waits for a running commit that has its key from an ended call. For an own key,
+        # the whole shared commit would wait.
         if may_share and self.running_commits.keys:
             may_share = not self.running_commits.writing(keys - hot)
         if may_share and not any(map(_needs_version, operations)):
@@ -239,10 +241,13 @@ class HotTransactions(GroupCommit[_Call]):
             self.put_back(calls)
             await self.pause(0)
             return
+        # If all calls have the same keys, a lock would stop each of them alone too. An abort would
+        # then gain nothing.
         batch.is_single_attempt = _own_keys_differ(calls) and any(
             each.aborts < ABORTS_MAX for each in calls
         )
         if batch.is_single_attempt and not await self._can_abort(sender):
+            # Without an abort, one call's own key could fail the others (rule 5).
             batch.calls = []
             for each in _unfinished(calls):
                 each.send_alone()
@@ -279,10 +284,18 @@ class HotTransactions(GroupCommit[_Call]):
         return known.settings.durable and not known.engine
 
     def _failed(self, batch: Batch[_Call], failure: Failure) -> None:
-        """Retry the calls of a failed commit, if only some of them may be the cause."""
+        """Retry the calls of a failed commit, if only some of them may be the cause.
+
+        Only a commit that was certainly not done is retried: one that was refused, or `Aborted`.
+        After an unknown outcome, all its calls get that error, because a retry could apply them
+        twice.
+        """
         sent = batch.calls
+        # A refusal, such as `NotANumber` or `TooLarge`, may be the fault of one call.
         is_refused = len(sent) > 1 and failure.check(NotDone) and not failure.check(Unavailable)
         if is_refused and _own_keys_differ(sent):
+            # They queue again in halves, so that the good calls still share. Alone, they would
+            # commit one by one. `_send` does not let one half wait for the other.
             _share_trace(sent)
             for each in sent:
                 each.is_split = each.has_waited = True
@@ -290,6 +303,8 @@ class HotTransactions(GroupCommit[_Call]):
             return
         calls, batch.calls = sent, []
         if failure.check(Unavailable):  # the next commits would only lose more time
+            # The waiting calls have the same hot keys and nearly the same deadline (rule 1), so
+            # they are treated like those that were sent. `Aborted` is an `Unavailable` too.
             calls = [*sent, *self.withdraw(self.queues.waiting(batch.keys))]
             calls[0].trace.blame(calls[0].all_keys)
         _share_trace(calls)
@@ -298,6 +313,9 @@ class HotTransactions(GroupCommit[_Call]):
             return
         for each in _unfinished(calls):
             if is_refused:
+                # All have the same keys, so the refusal may concern them all, as with a full disk.
+                # Sent at once, they keep their order, and each gets its own result without rounds
+                # of halving.
                 each.send_alone()
             else:
                 each.end(failure)
@@ -308,6 +326,8 @@ class HotTransactions(GroupCommit[_Call]):
         sharing = [each for each in calls if not each.own_keys & locked]
         separated = [*filter(self._separate_if_down, sharing)]
         for each in sharing:
+            # An abort counts towards `ABORTS_MAX` only if no call leaves the queue. Otherwise the
+            # cause may have left with that call.
             each.aborts += not (alone or separated)
             each.has_met_lock |= bool(locked)
         self.put_back(sharing)

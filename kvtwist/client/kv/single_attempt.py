@@ -40,7 +40,9 @@ class SingleAttempt(Request):
         if self.runner.seconds() >= self.end_seconds:
             return  # it ends with the usual error
         if not self.write_attempts.is_unknown:
+            # Every attempt was refused or never sent, so there is nothing to abort.
             raise self._aborted()
+        # This runs before each retry. From the second on, `arguments` are those of the abort.
         self._original = self._original or self.arguments
         never = false_conditions(self.key)
         self.arguments = self._original | {"conditions": never, "operations": ()}
@@ -53,8 +55,10 @@ class SingleAttempt(Request):
         return error
 
     def answered(self, answer: Values) -> None:
+        # Results belong to the original operations, even if they answer the abort.
         self.arguments = self._original or self.arguments
         super().answered(answer)
 
     def end(self, error: BaseException) -> None:
+        # The transaction has no conditions of its own. So the abort has reached the log first.
         super().end(self._aborted() if isinstance(error, ConditionsFailed) else error)

@@ -100,6 +100,8 @@ class Transaction:
         if {*map(type, parts)} <= {log.Get}:
             sending = self._begin_read(arguments)
         elif conditions or self.deadline is not None:
+            # It cannot share a commit, but must not pass the calls that wait for one (rules 3 and 4
+            # of `hot_transactions`).
             self.view.hot_transactions.send_waiting([each.key for each in (*parts, *conditions)])
             sending = self._write(arguments, home, parts, self.deadline, is_single_attempt=False)
         else:

@@ -157,6 +157,7 @@ class _Batch(Batch[_Call]):
     def expire(self, now: float) -> bool:
         if (asked := self._asked) is None:
             return super().expire(now)
+        # A function is running, so nothing is sent, and a late call ends as not done.
         others = [each for each in self.calls if each is not asked]
         for each in others:
             if now >= each.deadline:
@@ -164,6 +165,8 @@ class _Batch(Batch[_Call]):
         if self.delays([*others, *self.group.queues.waiting(self.keys)], now):
             if not others:  # its answer may still commit
                 return True
+            # Rule 3. When the function returns, `_answered` queues its call again, for a batch of
+            # its own.
             asked.share = 1
             self._answered(asked, None)
         return False
@@ -187,10 +190,14 @@ class _Batch(Batch[_Call]):
             call = self.calls[len(steps)]
             needs_version |= call.update.needs_version
             if versions and needs_version and not can_version:
+                # A caller needs a version that this commit could not tell from those of the other
+                # writes. So the call begins the next batch.
                 break
             answer = None if call.done.called else await self._ask(call, records)
             self.is_slow = self.group.seconds() >= end_seconds
             if answer is None:
+                # The call has ended, or its function stalls (rule 3). No other function has seen
+                # its changes.
                 self.calls = [each for each in self.calls if each is not call]
                 continue
             if use.is_seen:  # rule 4
@@ -275,6 +282,13 @@ class UpdateBatches(GroupCommit[_Call]):
         super().enter(call)
 
     async def _attempt(self, batch: _Batch) -> None:
+        """Read, call the functions, and commit, once.
+
+        To return with calls in ``batch.calls`` is to retry them: `GroupCommit` queues them again,
+        and their functions run again on a new read. That happens only when the commit was not sent
+        or was refused. Other errors go to `GroupCommit._failed`, which retries only a `NotDone`. A
+        retry after an unknown outcome could apply a change twice.
+        """
         began, calls = batch.moved_at, batch.calls
         update = max(calls, key=_deadline).update  # the requests have its time
         batch.note_attempt(update.trace)
@@ -283,17 +297,24 @@ class UpdateBatches(GroupCommit[_Call]):
         batch.shed_late_calls(self.seconds() - began)
         steps, versions = await batch.call_functions(dict(read))
         if len(steps) < len(calls):
+            # Calls have dropped out, or the batch has ended early (rule 4, or a limit). Their keys
+            # leave the conditions, where they could only cause conflicts.
             batch.calls, unasked = batch.calls[: len(steps)], batch.calls[len(steps) :]
             self.put_back(unasked)
             read = {key: read[key] for key in _keys_of(batch.calls)}
         writes = [write for step in steps for write in step.writes]
+        # Calls with one key always queue for it, so rule 5 has nothing to track.
         written = {update.view.prefix + each.key for each in writes} if len(read) > 1 else set()
         if batch.is_slow and len(update.keys) > 1:
+            # Calls would wait for slow functions because of keys that those only read (rule 5).
             self._end_contention(sorted((self._contended_until.keys() & batch.keys) - written))
         batch.moved_at = self.seconds()
+        # The functions took time, and the timer may not have run since. A late call can still end
+        # as not done, but once its write is sent, its outcome would be unknown.
         for each in [c for c in batch.calls if writes and batch.moved_at >= c.deadline]:
             each.give_up()
         if not steps or batch.has_ended_call():  # rule 2
+            # The writes of an ended call cannot just be left out: later functions have seen them.
             return
         if written and self._queue_for_contended(batch, written):
             return
@@ -304,12 +325,19 @@ class UpdateBatches(GroupCommit[_Call]):
         last.update.has_ended_call = batch.has_ended_call
         self._committing |= written
         try:
+            # Also without writes: `commit` may have to check a lock, or that the reads hold
+            # together.
             numbers = await last.update.commit(read, writes, has_result, last.deadline)
         except CallEnded:  # rule 2
+            # The lock's guard was about to send the commit, perhaps again after its fence had
+            # failed. Nothing is applied.
             return
         except VersionMismatch as error:
+            # This is certain even after an attempt without an answer, because the session stores a
+            # failed condition. So a call that ends during the pause is not done.
             batch.is_sent, conflict = False, error
         else:
+            # *numbers* is empty if no caller needs a version.
             for pending, number in zip(versions, numbers, strict=False):
                 pending.number = number
             batch.end(_results(steps, dict(read), [each.number for each in versions]))
@@ -319,6 +347,7 @@ class UpdateBatches(GroupCommit[_Call]):
             batch.steps, last.update.has_ended_call = (), bool  # both are reference cycles
         self._note_conflict(batch, conflict, written)
         await batch.back_off(conflict, self.seconds() - began)
+        # The conflict may have made a key contended, for which the calls must now queue.
         self._queue_for_contended(batch, written)
 
     def _note_conflict(self, batch: _Batch, conflict: VersionMismatch, written: set[bytes]) -> None:
@@ -329,6 +358,8 @@ class UpdateBatches(GroupCommit[_Call]):
         self._note_contended(changed & written)
         affected = [each for each in calls if not changed.isdisjoint(each.all_keys)]
         if affected and any(changed.isdisjoint(each.all_keys) for each in (*calls, *waiting)):
+            # Only these calls pause. A batch normally keeps its keys during the pause, which would
+            # hold up the others.
             batch.calls = affected
             self.put_back([each for each in calls if each not in affected])
             self.release(batch)

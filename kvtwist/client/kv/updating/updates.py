@@ -189,6 +189,8 @@ class UpdateOne(Update):
         """Commit a single write, which is cheaper than a batch of one."""
         key, ttl_ms = self.key, checked_ttl(write.ttl_seconds) or KEEP_TTL
         if write.value is None:
+            # A `Delete` of a missing key is no error. But the function has seen a record, so for
+            # the update it is a conflict.
             if not await self._request(commands.Delete, key, deadline, version=version) and version:
                 raise VersionMismatch(
                     f"the key was not changed: expected version {version}, but it does not exist"
