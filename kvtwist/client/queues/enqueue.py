@@ -134,6 +134,7 @@ async def _send_hints(root: KV, jobs: Sequence[_NewJob], end_seconds: float) -> 
                     await timed.batch(*left.values(), when=[Condition(k, None) for k in left])
                     break
                 except ConditionsFailed as error:
+                    # These jobs have moved or left, so their hints would be wrong.
                     for each in error.failures:
                         del left[each.key]
 
@@ -194,6 +195,9 @@ class Commit:
                     results = await self._send(kind, jobs, end_seconds)
                     break
                 except ConditionsFailed as error:
+                    # Nothing was written. `_learn` returns only if all that failed were guesses of
+                    # which ids exist, and has corrected them. An unknown outcome is not retried,
+                    # because the operations could be applied twice.
                     self._learn(jobs, error)
         except Exception as error:
             error_type = "" if isinstance(error, JobExists | ConditionsFailed) else type_name(error)
@@ -231,6 +235,7 @@ class Commit:
         freed = {kv.prefix + checked_bytes("key", each.key) for each in self.own}
         when, added, ids, seen = [*self.when], [], [], set()
         for job in jobs:
+            # Of several jobs with one id, only the first can be added, so only it gets a condition.
             is_new = not job.exists and job.data not in seen
             if job.wanted._stored_id and job.data not in freed and job.data not in seen:
                 when.append(Fence(job.data, None if job.exists else 0))
@@ -246,6 +251,8 @@ class Commit:
         try:
             results = iter(await send(*writes, *hints, when=when))
         except TooLarge:
+            # The refusal is certain: after an attempt without an answer, the error would be
+            # `OutcomeUnknown`. So a smaller request may follow, if there is anything to leave out.
             if not hints and not any(job.span for job in added):
                 raise
             writes = [
@@ -254,6 +261,7 @@ class Commit:
                 *(put for job in added for put in job.puts(with_trace=False)),
             ]
             results = iter(await send(*writes, when=when))
+            # The commit has succeeded. An error from here on would make the caller repeat it.
             if self.cleanup:
                 with suppress(KvtwistError):
                     await timed.with_timeout(end_seconds - kv.seconds()).batch(*self.cleanup)

@@ -43,6 +43,11 @@ def put_job(
 
 
 async def _put(source: Source, job: Enqueue, commit: Commit, exist_ok: bool | None) -> str:
+    """Commit the job, and decide what it means if its id is taken.
+
+    With *exist_ok* ``None``, the caller may be repeating a ``put`` whose outcome was unknown. So a
+    job that the same call has made counts as success, and any other job is an error.
+    """
     kv, has_operations = source.kv, len(commit.operations) > 1
     end_seconds = kv.seconds() + kv.timeout_seconds
     while True:
@@ -64,6 +69,8 @@ async def _put(source: Source, job: Enqueue, commit: Commit, exist_ok: bool | No
         timed = source._replace(kv=kv.with_timeout(end_seconds - kv.seconds()))
         if await _is_repeated(timed, job, commit.put_digest, value):
             return ""
+        # The job with the id has left meanwhile. The refused commit has written nothing, so it is
+        # sent again in the time that is left.
         commit = replace(commit, kv=kv.with_timeout(end_seconds - kv.seconds()))
 
 

@@ -45,6 +45,8 @@ class ClaimRequest:
             results = await self._write_or_undo(Get(data))
             record = results[-1]
         except TooLarge:  # for a batch to read
+            # The refused batch has claimed nothing. The conditions of the second one prove that the
+            # job, and so its value, has not changed since this read.
             record = await kv.get(data)
             results = await self._write_or_undo()
         fence = self._fence(results)
@@ -53,6 +55,8 @@ class ClaimRequest:
             await kv.batch(*deletes, when=[fence])
             return
         if not is_in_time(kv, began, self.ttl_seconds):
+            # The claim may have expired, so the job must not begin. If the undo fails, this client
+            # still knows that the attempt has not run.
             source.known.finder.unanswered.append(attempt.metadata.worker)
             with suppress(KvtwistError):
                 await self._undo(results)
@@ -86,6 +90,8 @@ class ClaimRequest:
         try:
             results = await source.kv.batch(*writes, *reads, when=when)
         except OutcomeUnknown:
+            # The claim is not repeated. If it was stored, this client's scans see the job as free,
+            # and do not count the attempt. The removal of *finished* may have committed with it.
             source.known.finder.unanswered.append(attempt.metadata.worker)
             if finished is not None:
                 finished.writes.unanswered += 1

@@ -122,9 +122,12 @@ class Claim(Renewal):
         if self.why_over or self._keeping is not None:
             return
         if self.seconds_left:
+            # The lease has time left, so the cluster has said that the key is gone or replaced.
             super()._lose(reason)
             self._has_gone()
             return
+        # In an outage the timer notices the end of the lease on time. If it is late, this process
+        # was stalled, and the cluster may well answer.
         late_seconds = self.kv.seconds() - self._end_seconds
         is_stalled = late_seconds > LATE_PART * self._ttl_seconds
         self._keeping = started = Deferred[None]()
@@ -133,11 +136,18 @@ class Claim(Renewal):
         started.callback(None)
 
     async def _keep(self, reason: str, is_stalled: bool) -> None:
+        """Write the claim again, after its lease has ended.
+
+        Any number of these writes may be applied, also without an answer: they are all the same
+        put, and the fence stops them once the job is claimed again or has left.
+        """
         kv, seconds = self.kv, RENEWAL_PART * self._ttl_seconds
         if is_stalled and not self._told:
+            # The program knows of no loss yet, so one short try can still undo it.
             began, timed = kv.seconds(), kv.with_timeout(seconds)
             with suppress(KvtwistError):
                 (version,) = await timed.batch(self._claim, when=[self.fence])
+                # During the write, the program may have ended or heard of the loss, which is final.
                 if not (self.why_over or self._told):
                     self.version, self._keeping = version, None
                     self._stop_timer()

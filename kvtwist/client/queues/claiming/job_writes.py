@@ -85,16 +85,26 @@ class JobWrites:
         return sending
 
     async def _repeat(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
+        """Send *write* until it commits, a condition fails, or waiting is no longer possible.
+
+        Each try is a new request, which the session does not recognize as a repetition. The fence
+        makes that safe: every write deletes or rewrites the ``job`` key that it is conditional on.
+        """
         kv, claim = self.source.kv, self.claim
         fenced: ConditionsFailed | None = None
         for tries in count():
             try:
+                # After a failed fence, the job may be a dead letter only because its claim has
+                # expired. Nobody has run it since, so the write can still commit there. The search
+                # is in the ``try`` because an outage can hit it too.
                 if fenced is not None and not await self._find_in_dead_letters():
                     break
                 fenced = None
                 return await self._commit(write, end_seconds)
             except ConditionsFailed as error:
                 if error.failures[0].key != claim.fence.key:
+                    # The fence comes first, so it holds, and no earlier try has committed. A
+                    # condition of the caller has failed.
                     raise
                 fenced = error
             except STORE_PROBLEM as error:
@@ -102,6 +112,8 @@ class JobWrites:
                 seconds = backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX)
                 has_time = kv.seconds() + seconds < end_seconds
                 if not (has_time and kv.links.may_recover(inf)):
+                    # The last error may say that nothing was done, but an earlier write may have
+                    # committed.
                     if self.unanswered:
                         raise self._unknown(error) from error
                     raise
@@ -110,6 +122,8 @@ class JobWrites:
                 await pause_up_to(kv, seconds)
         assert fenced is not None
         loss = claim.overtaken(fenced)
+        # If the ``job`` key is gone, a write without an answer may have deleted it. Another version
+        # of the key is taken for another worker's claim.
         if self.unanswered and not fenced.version:
             raise OutcomeUnknown(f"{self._what} has left, perhaps by a call whose answer was lost")
         raise loss

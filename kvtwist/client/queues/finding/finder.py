@@ -242,6 +242,7 @@ class Finder:
             sort_key, self._reminder = self._reminder.sort_key, NEVER
             self._announce(sort_key)
         from_head = from_head or began >= min(self._head_seconds, self._audit_seconds)
+        # Cleared before the request, `_start` keeps what is announced during the scan.
         start, self._start = b"" if from_head else self._start, None
         if start is None:
             return None
@@ -253,6 +254,7 @@ class Finder:
                 start if self._scan_ranges > 1 else _before(start), wanted
             )
         except Exception:
+            # The jobs from *start* on are still unseen, so the next scan must cover them.
             self._announce(start)
             raise
         self._note(survey, began if not start else None)
@@ -260,6 +262,7 @@ class Finder:
             return None
         self._is_short = len(free) < SCAN_RANGE_JOBS
         if skipped >= len(free):
+            # There are too few jobs for the chosen offset. Contenders still spread out (rule 1).
             skipped = int(kv.random() * len(free))
         first = free[0].sort_key
         if from_head and free[0].attempts:  # it has come back, and would wait for a low scan range

@@ -55,6 +55,7 @@ async def retry(source: Source, stored_id: bytes) -> bool:
     while found := await located(source, stored_id):
         if state_of(source, found) in ("waiting", "running"):
             break
+        # If the job has changed since it was found, nothing is written, so look again.
         with suppress(ConditionsFailed):
             await _move(source, [found])
             return True
@@ -90,6 +91,7 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
     while version := await version_of_value(source, stored_id):
         found, data = await located(source, stored_id), source.layout.data(stored_id)
         if found is None and source.layout == source.layout.dead:
+            # It is not among the dead letters, so a call on those must leave it alone.
             break
         # A value without a job is left of a copy that was interrupted, and would keep its id.
         keys = data, source.layout.hint(stored_id), source.layout.progress(stored_id)
@@ -100,6 +102,8 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
             when.append(Condition(found.entry.job.key, None))
         # A new job with this id may replace the hint before a waiter has read it.
         lasting = Put(source.layout.cancelled(stored_id), b"%d" % version, CANCELLED_SECONDS)
+        # If the job has moved or left since it was found, nothing is written, so look again. An
+        # unknown outcome is raised: another round would take its own success for a missing job.
         with suppress(ConditionsFailed):
             await _write_marked(source, deletes, [_mark(source, stored_id), lasting], when)
             return True
@@ -221,6 +225,9 @@ class _Cancellation:
         """Cancel the *jobs* that are still at their sort keys, and return their number.
 
         No sort key is used twice, so the conditions need no versions, and a claim fails no batch.
+
+        A batch is atomic, so one missing job fails it, and the rest is sent again. Each further
+        batch is smaller, which ends the recursion.
         """
         if not jobs or self.errors:
             return 0
@@ -238,16 +245,22 @@ class _Cancellation:
             missing, unchanged = {each.key for each in error.failures}, []
             for (layout, sort_key), (job, data) in zip(jobs, keys, strict=True):
                 if data in missing:
+                    # A move keeps the value, so the job was finished or cancelled.
                     self.gone += 1
                 elif job in missing:
+                    # It has another sort key, or has become a dead letter. `follow` can find it.
                     self.moved.append(id_of(sort_key))
                 else:
                     unchanged.append((layout, sort_key))
             return await self.delete(unchanged)
         except (TooLarge, OutcomeUnknown) as error:
             is_unknown, half = isinstance(error, OutcomeUnknown), len(jobs) // 2
+            # Only a refusal for size is mended here, by halves, and one job cannot be halved. Any
+            # other unknown outcome ends the call, which reports it.
             if not (half and _is_too_large(error)):
                 raise
+            # An attempt before the refusal may have been applied. The halves are safe even then,
+            # because their conditions fail. But they count its jobs as `gone`, not as `cancelled`.
             self.in_doubt += is_unknown
             if cancelled := await self.delete(jobs[:half]) + await self.delete(jobs[half:]):
                 self.in_doubt -= is_unknown  # a job was still there, so nothing had been applied
@@ -300,6 +313,8 @@ async def _move_in_parts(source: Source, jobs: Sequence[Found], counts: list[int
     try:
         counts.append(await _move_unchanged(source, jobs))
     except (TooLarge, OutcomeUnknown) as error:
+        # An `OutcomeUnknown` can be a refusal for size after an attempt without an answer. The
+        # halves are safe even then: each move is conditional on the job's old key.
         half, first = len(jobs) // 2, len(counts)
         if not (half and _is_too_large(error)):
             raise
@@ -307,6 +322,8 @@ async def _move_in_parts(source: Source, jobs: Sequence[Found], counts: list[int
             await _move_in_parts(source, jobs[:half], counts)
             await _move_in_parts(source, jobs[half:], counts)
         except NotDone:
+            # `NotDone` may pass only if the whole batch is known not to be applied. Otherwise the
+            # unknown outcome is raised below.
             if isinstance(error, TooLarge) or any(counts[first:]):
                 raise
         if isinstance(error, OutcomeUnknown) and not any(counts[first:]):
@@ -319,6 +336,7 @@ async def _move_unchanged(source: Source, jobs: Sequence[Found]) -> int:
             await _move(source, jobs)
             break
         except ConditionsFailed as error:
+            # Nothing was moved. A job that somebody has claimed, retried or cancelled is left out.
             changed = {each.key for each in error.failures}
             jobs = [each for each in jobs if each.entry.job and each.entry.job.key not in changed]
     return len(jobs)

@@ -47,6 +47,7 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
             version, outage = await version_of_value(source, stored_id), None
             first_version = first_version or version
             if not version or version != first_version:
+                # The job has left. Another version belongs to a later job with the same id.
                 return
             if found is not None and found.layout == found.layout.dead:
                 error = found.entry.read_metadata().error or "its error is unknown"
@@ -54,8 +55,10 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
             if not seconds:
                 late()
             if found is not None and found.entry.job is not None:
+                # Each claim changes this key, but only a move or the job's end deletes it.
                 await _until_deleted(source, found.entry.job.key, found.entry.job.version)
                 continue
+            # The search can miss a job that keeps moving.
             with suppress(TimeoutError):
                 data = source.layout.data(stored_id)
                 await kv.wait(data, version, timeout_seconds=SEARCH_SECONDS)

@@ -58,10 +58,13 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
                     if state == "dead":
                         capped.add(state)
                         break
+                    # Jobs are in the order of their due times, so no waiting job follows one that
+                    # is not due, unless a clock was wrong.
                     if counts["waiting"] or due_seconds(entry.sort_key) > source.seconds():
                         capped.update(("waiting", "delayed", "running"))
                         break
                 counts[state] += 1
+                # The attempt that is running has not failed.
                 if state != "dead" and entry.attempts > entry.is_claimed:
                     failures[entry.attempts - entry.is_claimed] += 1
     waiting, delayed, running, dead = (counts[each] for each in STATES)

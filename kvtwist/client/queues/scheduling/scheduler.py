@@ -111,6 +111,8 @@ class Scheduler:
                 except ConditionsFailed:
                     seconds = 0.0  # another process was faster
                 except KvtwistError as error:
+                    # Even an unknown outcome may be retried: each step reads the key again, and
+                    # commits on its version. So no time gets two jobs (rule 1 of `plan`).
                     if isinstance(error, Refused | InvalidValue) or stops_waiting(kv):
                         raise
                     self._log_wait(f"the cluster: {error}")
@@ -128,6 +130,8 @@ class Scheduler:
         await source.read_clock(is_exact=True)
         earliest, latest = self._now()
         if (latest - earliest).total_seconds() <= STEP_SECONDS:
+            # Only clocks that agree may fix the start. A key that was removed begins the series
+            # anew.
             self._started = (self._started if progress else None) or latest
         elif progress is None:  # a wrong start would stay in the key
             raise Unavailable("the clocks of its nodes disagree")
@@ -138,6 +142,7 @@ class Scheduler:
         if step.progress != progress:
             previous = progress.fired if progress else None
             await self._advance(step, previous, record.version if record else 0)
+        # Not before the commit: if that fails, the next step must still describe the schedule.
         self._is_first = False
         if (step.progress.last - latest).total_seconds() > STEP_SECONDS:
             advice = "If the nodes' clocks were wrong, reset it with kvcli queue unschedule"

@@ -140,6 +140,7 @@ class Feed:
             try:
                 finished = await self._room(supply)
             except CancelledError:
+                # No claim was sent, so the finder must offer the job again.
                 source.known.finder.tried(kv, entry.sort_key, None)
                 raise
             if kv.seconds() - found_seconds > HEAD_SECONDS:  # another worker probably has it now
@@ -181,6 +182,7 @@ class Feed:
                 )
             except KvtwistError as error:
                 self._note_outage(supply, error)
+                # The caller has reserved room, which other queues could use during the outage.
                 if end_seconds < inf:
                     return None
                 await pause_up_to(source.kv, backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX))
@@ -205,6 +207,8 @@ class Feed:
         try:
             attempt = await try_job(supply.source, entry, CLAIM_TTL_SECONDS, finished)
         except KvtwistError as error:
+            # The claim is not repeated here: the finder offers the job again, even if the claim was
+            # stored. The pause keeps the room, which limits the rate of failing claims.
             self._note_outage(supply, error)
             await pause_up_to(supply.source.kv, RETRY_SECONDS_MAX)
         finally:

@@ -158,6 +158,8 @@ async def try_job(
             attempt = await _claim(source, entry, metadata, ttl_seconds, finished)
         is_claimed = True
     except ConditionsFailed:
+        # Another worker was faster, or the fence of *finished* has failed. After any other error,
+        # ``None`` tells the finder that the job may still be free.
         is_claimed = False
     finally:
         finder.tried(kv, entry.sort_key, is_claimed)
@@ -165,6 +167,7 @@ async def try_job(
         try:
             await running.prepare(kv, attempt)
         except CancelledError:
+            # The job is claimed, but has not begun. An expired claim would look like a crash.
             await wait_at_most(kv, STOP_SECONDS, attempt.end(Event.STOP))
             raise
     return attempt

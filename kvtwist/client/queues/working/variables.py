@@ -99,6 +99,8 @@ class ThreadVariables:
 
     def run(self, call: Callable[[], object]) -> object:
         """Call a handler on this thread."""
+        # Only one job at a time may have the imported values (rule 2). With one slot, the lock is
+        # busy only while a job that has timed out runs on.
         has_all = self._is_serial and self._in_use.acquire(blocking=False)
         try:
             if not has_all and self._names:

@@ -208,10 +208,12 @@ class Worker:
                         Phase.DRAINING, Deferred.fromCoroutine(self._take(source))
                     )
                     if attempt is None:
+                        # With ``until_empty``, the queue is empty. That ends all slots.
                         self._enter(Phase.GRACE)
                     while attempt is not None:
                         attempt = await self._handle(attempt, slot)
         except SlotFailed as error:
+            # The jobs of the other slots are not at fault, so no grace time limits them.
             news = f"takes no more jobs, and its running jobs may finish: {error}"
             self._kv.links.log.error(f"the worker of {self._source.what}", news)
             self.drain()
@@ -227,10 +229,13 @@ class Worker:
         """Return the next job, or ``None`` if the queue is empty and that ends the work."""
         if not self._options.until_empty:
             while (attempt := await self._next_job(source, inf)) is None:
+                # `_next_job` returns early at the end of an outage.
                 pass
             return attempt
         may_be_empty = self._options.concurrency == 1  # several slots first share their scans
         while True:
+            # A running job may come back or add others, and another slot may be claiming one. Only
+            # without both does a look that finds nothing count.
             is_last = may_be_empty and not self._seeking and not self.activity.running
             started, self._seeking = self._started, self._seeking + 1
             try:
@@ -243,6 +248,7 @@ class Worker:
             if self._seeking:
                 await self._sleeping.wait()
             elif is_last and started == self._started and await self._is_empty():
+                # No job has started during the look, so none can have added another.
                 return None
 
     async def _is_empty(self) -> bool:
@@ -254,7 +260,11 @@ class Worker:
         return False
 
     async def _next_job(self, source: Source, wait_seconds: float) -> Attempt | None:
-        """Claim a job, and wait through an outage. At its end, this may return ``None`` early."""
+        """Claim a job, and wait through an outage. At its end, this may return ``None`` early.
+
+        A claim whose outcome is unknown does no harm: its job has not begun, and the finder offers
+        it again (`Finder.unanswered`).
+        """
         kv, is_probing = self._kv, False
         for tries in count():
             try:  # in an outage the slot that has logged it does not wait, and so logs its end
@@ -299,10 +309,14 @@ class Worker:
                     news = f"has ended after {seconds:.3f} s {how}"
                     self._kv.links.log.info(_subject(attempt), news)
                 return await self._finish(attempt, slot)
+            # With ``raise_errors``, the first exception stops the worker. `run` raises it, so it is
+            # not logged.
             if self._error is not None:
                 self._enter(Phase.GRACE)
             if ending.cause is not self._error:
                 self._log(attempt, ending, runs_on)
+            # These two wait only briefly for their write, which goes on behind them. A failure
+            # waits through an outage, until the worker interrupts its handlers.
             if ending.event in (Event.STOP, Event.LOSS):
                 await self._interrupted(attempt, ending)
             else:
