@@ -25,7 +25,7 @@ from kvtwist.wire.amp.codec import Values
 
 KEYS_MAX: Final = 100
 """The most keys of a plain read, which must fit into one box. A higher limit gains little: the keys
-then cost more than the layers."""
+then cost more than the layers of `scatter`."""
 KEY_BYTES_MAX: Final = 32 << 10
 """The most bytes in all keys of a plain read. With a higher limit, the request may need more than
 one write to a socket."""
