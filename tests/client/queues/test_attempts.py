@@ -5,10 +5,11 @@ import contextlib
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 
 from kvtwist.client import Increment
+from kvtwist.client.queues.claiming.job_writes import JobWrites
 from kvtwist.client.queues.model.metadata import LOST
 from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.worker import checked_options, local_worker
-from kvtwist.errors import DiskFull, JobFailed, LockLost, OutcomeUnknown, Unavailable
+from kvtwist.errors import DiskFull, Forbidden, JobFailed, LockLost, OutcomeUnknown, Unavailable
 from tests.client.queues.case import QueueCase
 from tests.client.recipes.case import simulated, start
 
@@ -123,6 +124,40 @@ class OutageTests(OnceCase):
             with self.assertRaises(OutcomeUnknown):
                 await doing
         await self.assert_done(**{"{q}n": "1"})
+
+    def lose_an_answer(self, *later_errors):
+        """A job's write commits without an answer, and the tries after it raise these errors."""
+        commit, errors = JobWrites._commit, []
+
+        async def unanswered(*arguments):
+            if errors:
+                raise errors.pop(0)
+            await commit(*arguments)
+            errors.extend(later_errors)
+            raise OutcomeUnknown("no answer")
+
+        self.patch(JobWrites, "_commit", unanswered)
+
+    @simulated
+    async def test_a_refusal_after_a_lost_answer_is_not_certain(self):
+        await self.jobs.put("a")
+        job = await self.jobs.take().take()
+        self.lose_an_answer(Forbidden("the certificate is revoked"))
+        with self.assertRaises(OutcomeUnknown):
+            await job.done(Increment("{q}n"))
+        await self.assert_done(**{"{q}n": "1"})
+
+    @simulated
+    async def test_a_dead_lettered_job_fails_without_an_answer(self):
+        await self.jobs.put("a")
+        job = await self.jobs.take(ttl_seconds=2).take()
+        await self.sleep(0)
+        with self.cut_off(self.kv):
+            await self.drain(self.other.queue("q", attempts_max=1, strict_attempts=True), 4)
+        self.lose_an_answer()
+        with self.assertRaises(OutcomeUnknown):
+            await job.fail("too late")
+        self.assertEqual([each.error for each in await self.stored_metadata()], ["too late"])
 
     @simulated
     async def test_done_outlasts_an_outage(self):

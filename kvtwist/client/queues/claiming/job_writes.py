@@ -31,7 +31,7 @@ from kvtwist.client.recipes.outages import (
 )
 from kvtwist.client.recipes.renewal import GIVEN_BACK
 from kvtwist.core.backoff import backoff
-from kvtwist.errors import ConditionsFailed, DiskFull, OutcomeUnknown
+from kvtwist.errors import ConditionsFailed, DiskFull, OutcomeUnknown, Refused, TooLarge
 
 WRITE_SECONDS: Final = 60.0
 """The timeout of each try, or less under a limit. Within one try the client learns its outcome."""
@@ -78,8 +78,16 @@ class JobWrites:
             self.unanswered += 1
             raise self._unknown(f"no answer within {limit_seconds:g} s")
 
+        def refused(failure: Failure) -> Failure:
+            # Rights can change between two tries. What is too large has been so in each.
+            error = failure.value
+            if self.unanswered and isinstance(error, Refused) and not isinstance(error, TooLarge):
+                raise self._unknown(error) from error
+            return failure
+
         kv = self.source.kv
         sending = Deferred.fromCoroutine(self._repeat(write, kv.seconds() + limit_seconds))
+        sending.addErrback(refused)
         if limit_seconds < inf:
             sending.addTimeout(limit_seconds + OVERTIME_SECONDS, kv.reactor, late)
         return sending
@@ -121,12 +129,16 @@ class JobWrites:
                     kv.links.log.report(self._what, f"waits for disk space: {error}")
                 await pause_up_to(kv, seconds)
         assert fenced is not None
-        loss = claim.overtaken(fenced)
-        # If the ``job`` key is gone, a write without an answer may have deleted it. Another version
-        # of the key is taken for another worker's claim.
-        if self.unanswered and not fenced.version:
-            raise OutcomeUnknown(f"{self._what} has left, perhaps by a call whose answer was lost")
-        raise loss
+        raise self._fenced_out(write, fenced)
+
+    def _fenced_out(self, write: Removal | Move, fenced: ConditionsFailed) -> Exception:
+        """A write without an answer may have failed the fence itself: it deletes the ``job`` key,
+        or rewrites it if a dead letter stays one. Any other version is another worker's claim."""
+        loss = self.claim.overtaken(fenced)
+        stays = isinstance(write, Move) and write.is_dead and self.layout == self.layout.dead
+        if self.unanswered and (stays or not fenced.version):
+            return OutcomeUnknown(f"{self._what} has left, perhaps by a call whose answer was lost")
+        return loss
 
     async def _commit(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
         source, kv = self.source, self.source.kv
