@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
+from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 FORMER_MODULES = {
@@ -51,6 +52,7 @@ def add_former_modules() -> None:
     for public, former in FORMER_MODULES.items():
         for name, classes in former.items():
             sys.modules[name] = module = ModuleType(name)
+            module.__spec__ = ModuleSpec(name, None)
             vars(module)["__getattr__"] = partial(_find, public, classes.split())
 
 

@@ -130,7 +130,7 @@ class SiteTests(UpgradeCase):
     def test_the_settings_of_its_guide(self):
         guide = git("show", f"{RELEASES[LAST]}:docs/guides/django.md").decode()
         settings = re.search(r"(?s)```python\n(.*?)```", guide)[1]
-        self.upgrade(settings, *re.findall(r"every node `(--\S+)`", guide))
+        self.upgrade(settings, re.search(r"every node `(--\S+)`", guide)[1])
 
     def test_without_options(self):
         self.upgrade(WITHOUT_OPTIONS)

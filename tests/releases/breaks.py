@@ -33,5 +33,5 @@ def complaints(broken, listed, steps=None):
         if each not in broken:
             found.append(f"{each}: is in breaks.py, but not broken")
         elif not re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", steps):
-            found.append(f'{each}: the changelog does not name {word}')
+            found.append(f"{each}: the changelog does not name {word}")
     return found

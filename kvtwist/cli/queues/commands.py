@@ -350,7 +350,7 @@ async def cancel(
     is_cancelled = await named.queue.cancel(job_id)
     # Celery's task may have been stored twice, by a send whose outcome was unknown.
     while job_id != given and (copy := await job_of_task(named.queue, name, given)):
-        await named.queue.cancel(copy)
+        is_cancelled |= await named.queue.cancel(copy)
     if printer.as_json:
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
     return EXIT_OK if is_cancelled else await _no_job(printer, named, name, job_id)

@@ -79,7 +79,7 @@ class DurableReports:
     def refused_members(self) -> set[str]:
         """The members that this node refuses for their history.
 
-        A supposed clone counts, because it may be the only witness of a real rollback.
+        A supposed clone counts, because it may have the only evidence of a real rollback.
         """
         clones = (str(each["name"]) for each in self._rollback_detector.clones.refused())
         return {*self._rollback_detector.diverged_members(), *clones}

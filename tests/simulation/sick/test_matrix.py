@@ -51,7 +51,10 @@ class CellTests(SynchronousTestCase):
     def test_a_node_that_leads_one_group_while_it_replays_others(self):
         plan = Plan("restart-during-replay", "leader", "each", 222878344, 0.0, 0.9)
         result = Cell(plan).run()
-        self.assertLess(min(min(each) for each in result.moves.values()), 10)
+        first_move = min(min(each) for each in result.moves.values())
+        self.assertIn(
+            "is replaying", next(text for at, _, text in result.statuses if at > first_move)
+        )
         self.assertEqual(result.failures, [])
 
     def test_a_wrong_mtu_promises_no_election(self):

@@ -9,6 +9,7 @@
 ``due:ID``                 the job's sort key, unless that follows from its id; or `CANCELLED`
 ``cancelled:ID``           the version of a cancelled job's value, for those who wait for it
 ``result:ID``              the result of a job that is done, with a TTL
+``moved:ID``               a task has left Django's outbox: `kvtwist.django.tasks.outbox`
 ``progress:ID``            `kvtwist.client.queues.claiming.progress`
 ``worker:NAME``            `kvtwist.client.queues.managing.workers`
 ``schedule:NAME``          `kvtwist.client.queues.scheduling.plan`
