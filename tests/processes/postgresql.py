@@ -41,11 +41,18 @@ def _run(directory: Path, *command: str | Path) -> None:
 
 
 @cache
-def _new_database() -> Path:
-    """A data directory on which no server has run. A copy costs much less than ``initdb``."""
+def _lasting_processes() -> Processes:
+    """The cache keeps them. A child of ``multiprocessing`` drops the exit handlers, and would
+    remove the directory if those had the last reference."""
     processes = Processes(nodes=0)
     atexit.register(processes.close)
-    directory = own_directory(processes, "postgresql")
+    return processes
+
+
+@cache
+def _new_database() -> Path:
+    """A data directory on which no server has run. A copy costs much less than ``initdb``."""
+    directory = own_directory(_lasting_processes(), "postgresql")
     _run(directory, f"{binaries()}/initdb", "--auth=trust", "--username=kv", "--no-sync", "data")
     return directory / "data"
 
