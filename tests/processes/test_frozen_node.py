@@ -15,7 +15,8 @@ from twisted.trial.unittest import TestCase
 from kvtwist.client import Client
 from kvtwist.client.connections import links
 from kvtwist.client.kv.watching import waits, watch_polls
-from kvtwist.wire.link.link import Link, LinkTimes
+from kvtwist.wire.link.intervals import LinkTimes
+from kvtwist.wire.link.link import Link
 from tests.chaos.cluster import Cluster
 from tests.client.connections.test_table import Trial
 

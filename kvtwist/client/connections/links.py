@@ -40,7 +40,8 @@ from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import BUSY_NOTICES, PROGRESS_NOTICES, Handshake, features, shown
-from kvtwist.wire.link.link import Link, LinkTimes
+from kvtwist.wire.link.intervals import LinkTimes
+from kvtwist.wire.link.link import Link
 from kvtwist.wire.link.ping_schedule import PingsOnDemand
 from kvtwist.wire.link.tunnel_endpoint import TunnelEndpoint
 from kvtwist.wire.net.endpoint import Dialer, is_name

@@ -18,7 +18,8 @@ from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.core.address import Address
 from kvtwist.errors import NotSent
 from kvtwist.wire.commands import Tunnel
-from kvtwist.wire.link.link import DEFAULT_TIMES, Link
+from kvtwist.wire.link.intervals import DEFAULT_TIMES
+from kvtwist.wire.link.link import Link
 
 HEAD_START_SECONDS: Final = 0.2
 """The first direct attempt gets so long before a tunnel is tried. With less, distant members cause

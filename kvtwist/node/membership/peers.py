@@ -15,7 +15,8 @@ from kvtwist.errors import HelloRefused, NotSent
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import PROGRESS_NOTICES, Handshake, shown
-from kvtwist.wire.link.link import DEFAULT_TIMES, Link
+from kvtwist.wire.link.intervals import DEFAULT_TIMES
+from kvtwist.wire.link.link import Link
 from kvtwist.wire.link.shared_ticker import SharedTicker
 from kvtwist.wire.tls import Tls
 from kvtwist.wire.write_batch import WriteBatch

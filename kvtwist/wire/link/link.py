@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -45,6 +44,7 @@ from kvtwist.wire.handshake import (
     outdated,
     upgrade_refusal,
 )
+from kvtwist.wire.link.intervals import DEFAULT_TIMES, LinkTimes
 from kvtwist.wire.link.ping_schedule import RegularPings
 from kvtwist.wire.link.redialer import Redialer
 from kvtwist.wire.link.second_connection import SecondConnection
@@ -58,35 +58,6 @@ from kvtwist.wire.write_batch import WriteBatch
 
 _log = Logger(namespace="kvtwist.wire")
 
-
-@dataclass(frozen=True, slots=True)
-class LinkTimes:
-    """The timeouts of a link.
-
-    The delay before the next attempt starts at ``reconnect_min_seconds``. It grows by half each
-    time, up to ``reconnect_max_seconds``, with jitter. Twisted's default maximum is a minute, which
-    is too long after a failover (T9).
-
-    A peer is dead if it sends nothing while ``pings_unheard_max`` pings are sent. TCP would need
-    minutes to notice (T8). The link counts pings and not seconds, because a change of the wall
-    clock must not make all peers look dead (T1). Nodes send their `Gossip` with these pings.
-
-    Shorter timeouts, or fewer unheard pings, give up on peers that are only distant or busy; higher
-    values notice a dead peer later. Shorter delays and intervals cost both ends more CPU time;
-    longer ones notice a failure or a return later.
-    """
-
-    connect_timeout_seconds: float = 1.0
-    hello_timeout_seconds: float = 1.0
-    reconnect_min_seconds: float = 0.05
-    reconnect_max_seconds: float = 1.0
-    ping_interval_seconds: float = 1.0
-    pings_unheard_max: int = 4
-    hello_retry_factor: float = 1.0
-    """After a `Hello` or the first connect has timed out, the next gets so many times as long."""
-
-
-DEFAULT_TIMES = LinkTimes()
 SECOND_IDLE_SECONDS = 15.0
 """A second connection stays open for so long after its last use. With less, it may close between
 two renewals of a lock."""

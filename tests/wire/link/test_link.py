@@ -28,7 +28,8 @@ from kvtwist.wire.commands import PROTOCOL_VERSION, Get, Hello, Ping, RaftMessag
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, responders
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
-from kvtwist.wire.link.link import DEFAULT_TIMES, Link, LinkTimes
+from kvtwist.wire.link.intervals import DEFAULT_TIMES, LinkTimes
+from kvtwist.wire.link.link import Link
 from tests.simulated import LATENCY_SECONDS, Network
 
 HERE, THERE, ELSEWHERE = "10.0.0.1", "10.0.0.2", "10.0.0.3"
