@@ -58,7 +58,7 @@ libraries=$(ldd $programs opt/programs/lib/python3.14/lib-dynload/*.so | awk '$2
 tar -cf layers/slim.tar --exclude={'site-packages/kvtwist*','twisted/*/test',twisted/test,psycopg_binary.libs,site-packages/setuptools} \
     bin lib lib64 tmp etc/{passwd,group,nsswitch.conf} usr/lib64 opt/programs/lib/python3.14 opt/kvtwist \
     $programs $libraries \
-    usr/lib/x86_64-linux-gnu/{ld-linux*,lib{stdc++,gcc_s,rt,dl,pthread,util}.so*}
+    usr/lib/x86_64-linux-gnu/{ld-linux*,lib{stdc++,gcc_s}.so*}
 tar -cf layers/shop.tar srv/shop/*.py
 tar -cf layers/pause.tar bin/busybox
 END
