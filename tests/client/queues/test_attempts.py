@@ -9,7 +9,15 @@ from kvtwist.client.queues.claiming.job_writes import JobWrites
 from kvtwist.client.queues.model.metadata import LOST
 from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.worker import checked_options, local_worker
-from kvtwist.errors import DiskFull, Forbidden, JobFailed, LockLost, OutcomeUnknown, Unavailable
+from kvtwist.errors import (
+    DiskFull,
+    Forbidden,
+    JobFailed,
+    LockLost,
+    OutcomeUnknown,
+    TooLarge,
+    Unavailable,
+)
 from tests.client.queues.case import QueueCase
 from tests.client.recipes.case import simulated, start
 
@@ -146,6 +154,24 @@ class OutageTests(OnceCase):
         with self.assertRaises(OutcomeUnknown):
             await job.done(Increment("{q}n"))
         await self.assert_done(**{"{q}n": "1"})
+
+    @simulated
+    async def test_a_job_that_may_be_done_is_not_announced_as_failed(self):
+        jobs = self.kv.queue("q", attempts_max=1, strict_attempts=True)
+        await jobs.put("a")
+        job = await jobs.take().take()
+        self.lose_an_answer(Forbidden("the certificate is revoked"))
+        with self.assertRaises(OutcomeUnknown) as raised:
+            await job.done()
+        self.assertFalse(job._attempt.is_last_failure(raised.exception))
+
+    @simulated
+    async def test_too_large_stays_certain_after_a_lost_answer(self):
+        await self.jobs.put("a")
+        job = await self.jobs.take().take()
+        self.lose_an_answer(TooLarge("over the limit"))
+        with self.assertRaises(TooLarge):
+            await job.done()
 
     @simulated
     async def test_a_dead_lettered_job_fails_without_an_answer(self):

@@ -220,6 +220,8 @@ class Attempt:
 
         A handler that hears yes announces that itself, so the worker then does not.
         """
+        if self.writes.unanswered:
+            return False  # the job may be done
         event = Event.FAILURE if is_exit(error) else self.event_of(error)
         move = self.foreseen_move(Event.STOP if self.is_worker_stopping() else event)
         return move is not None and move.is_dead and self.may_announce("handler")

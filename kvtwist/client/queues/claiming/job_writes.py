@@ -79,7 +79,8 @@ class JobWrites:
             raise self._unknown(f"no answer within {limit_seconds:g} s")
 
         def refused(failure: Failure) -> Failure:
-            # Rights can change between two tries. What is too large has been so in each.
+            # Rights can change between two tries. `TooLarge` passes, so that the caller can try a
+            # smaller result, which the fence makes safe.
             error = failure.value
             if self.unanswered and isinstance(error, Refused) and not isinstance(error, TooLarge):
                 raise self._unknown(error) from error
@@ -132,12 +133,14 @@ class JobWrites:
         raise self._fenced_out(write, fenced)
 
     def _fenced_out(self, write: Removal | Move, fenced: ConditionsFailed) -> Exception:
-        """A write without an answer may have failed the fence itself: it deletes the ``job`` key,
-        or rewrites it if a dead letter stays one. Any other version is another worker's claim."""
+        """Return the error for a failed fence, which our own write without an answer may have
+        caused. Such a write deletes the ``job`` key, or rewrites it if the job was a dead letter
+        already. Otherwise a new version of that key is another worker's claim."""
         loss = self.claim.overtaken(fenced)
         stays = isinstance(write, Move) and write.is_dead and self.layout == self.layout.dead
         if self.unanswered and (stays or not fenced.version):
-            return OutcomeUnknown(f"{self._what} has left, perhaps by a call whose answer was lost")
+            change = "has changed" if fenced.version else "has left"
+            return OutcomeUnknown(f"{self._what} {change}, perhaps by a call whose answer was lost")
         return loss
 
     async def _commit(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
