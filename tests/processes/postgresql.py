@@ -42,8 +42,8 @@ def _run(directory: Path, *command: str | Path) -> None:
 
 @cache
 def _lasting_processes() -> Processes:
-    """The cache keeps them. A child of ``multiprocessing`` drops the exit handlers, and would
-    remove the directory if those had the last reference."""
+    """A child of ``multiprocessing`` drops the exit handlers. Without the cache's reference, that
+    would free this object, and so remove its directory."""
     processes = Processes(nodes=0)
     atexit.register(processes.close)
     return processes

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class LinkTimes:
-    """The timeouts of a link.
+    """The intervals and timeouts of a link.
 
     The delay before the next attempt starts at ``reconnect_min_seconds``. It grows by half each
     time, up to ``reconnect_max_seconds``, with jitter. Twisted's default maximum is a minute, which

@@ -1,6 +1,6 @@
 """Settles the keys of dead sessions that no HTTP client reads, for the sake of native readers.
 
-It also removes void sidecars. No reply depends on it.
+It also removes void sidecars. No reply depends on it. Sessions end by their TTL (`sessions`).
 """
 
 from __future__ import annotations
