@@ -30,7 +30,7 @@ SMALL_FACTORS = {
         sorted_map:_merge state:__call__ window:wait""",
     "at most 4,096 partitions, and constants up to 1 MiB": """
         compaction:_exceeds compaction:_find_cut compaction:_is_large compaction:compact
-        records:count_page regrouping:add""",
+        regrouping:add storage:count_page""",
     "ticks": "raft:excuse raft:expect_syncs_of raft:suspect",
     "a client's limits are at most 256 MiB, and so are a node's unless its options raise them": """
         boxes:for_values_of calls:__init__ calls:_waits_as_large record_cache:put
@@ -41,8 +41,9 @@ SMALL_NUMBERS = {
     "milliseconds, at most 10^15": "fast_codec:_timeout_pair fast_codec:_ttl_and_end",
     "versions, which begin below 2^52": "fast_codec:get_answer fast_codec:put_answer",
 }
-REVIEWED = {"CPyTagged_Multiply_": SMALL_FACTORS, "CPyTagged_AsciiBytes": SMALL_NUMBERS}
-"""By the function of mypyc's runtime. Each entry has a bound, and the callers that keep it."""
+REVIEWED = {"CPyTagged_Multiply_?": SMALL_FACTORS, "CPyTagged_AsciiBytes": SMALL_NUMBERS}
+"""By the function of mypyc's runtime, or its inline wrapper, which ``-Og`` leaves as a call. Each
+entry has a bound, and the callers that keep it."""
 
 _FUNCTION = re.compile(r"[0-9a-f]+ <_?CPyDef_(\w+?)___(?:\w*?[^_]___)*(\w+)[^>]*>:")
 
