@@ -118,7 +118,7 @@ def only_own_faults_dead_letter(notes: Notes, plan: Plan) -> Iterator[str]:
     back = {each: now for each, now in back.items() if each not in notes.times("claim gone")}
     released = {each for each in notes.times("releasing") if each not in interrupted}
     released -= {*notes.times("cancelled by work")}
-    is_once = plan.strict_attempts is None and plan.attempts_max == 1 and plan.workers
+    is_once = plan.strict_attempts is None and plan.attempts_max == 1
 
     def fate(attempt: Attempt) -> str:
         seconds = (leaving.get(attempt.name, -inf) - attempt.claimed) * (1 + plan.drift)

@@ -150,7 +150,7 @@ class Jobs:
         name, (claim, token) = job.value.decode(), claim_of(job)
         self._note("taken", claim, name, token, limit_seconds)
         strict = self._plan.strict_attempts
-        if strict or (strict is None and self._plan.attempts_max == 1 and not is_work):
+        if strict or (strict is None and self._plan.attempts_max == 1):
             self._note("strict", claim)
         try:
             if name.endswith(INTERRUPTED) and not is_work:
