@@ -118,7 +118,6 @@ def only_own_faults_dead_letter(notes: Notes, plan: Plan) -> Iterator[str]:
     back = {each: now for each, now in back.items() if each not in notes.times("claim gone")}
     released = {each for each in notes.times("releasing") if each not in interrupted}
     released -= {*notes.times("cancelled by work")}
-    is_once = plan.strict_attempts is None and plan.attempts_max == 1
 
     def fate(attempt: Attempt) -> str:
         seconds = (leaving.get(attempt.name, -inf) - attempt.claimed) * (1 + plan.drift)
@@ -128,7 +127,7 @@ def only_own_faults_dead_letter(notes: Notes, plan: Plan) -> Iterator[str]:
             return "failed"
         if attempt.name in back or attempt.name in done:
             return "interrupted" if attempt.name in interrupted else "not counted"
-        if plan.strict_attempts or is_once:
+        if plan.is_strict:
             return "failed"
         if not attempt.is_suspect:
             return "lost for free"

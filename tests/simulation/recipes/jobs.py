@@ -149,8 +149,7 @@ class Jobs:
     async def _handle(self, job: Any, limit_seconds: float | None, is_work: bool) -> None:
         name, (claim, token) = job.value.decode(), claim_of(job)
         self._note("taken", claim, name, token, limit_seconds)
-        strict = self._plan.strict_attempts
-        if strict or (strict is None and self._plan.attempts_max == 1):
+        if self._plan.is_strict:
             self._note("strict", claim)
         try:
             if name.endswith(INTERRUPTED) and not is_work:

@@ -67,6 +67,11 @@ class Plan(NamedTuple):
     plain: float = 0.0
     freezes_seconds: float = 0.0
 
+    @property
+    def is_strict(self) -> bool:
+        """Whether each attempt counts. The checks must not ask the product's own rule."""
+        return self.attempts_max == 1 if self.strict_attempts is None else self.strict_attempts
+
 
 def draw(seed: int) -> Plan:
     choice = Random(f"plan {seed}").choice
