@@ -26,13 +26,13 @@ from twisted.internet.defer import Deferred
 
 from harness.machine import facts
 from kvtwist.core.state.records import StateRecord, encode_record
+from kvtwist.storage.checksums import encode_frame
+from kvtwist.storage.disk_threads import Thread
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import RECORD, data_prefix
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import Header, load_state, save_header
 from kvtwist.storage.store import Store
-from kvtwist.storage.worker import Thread
 from peers.engines import ENGINES, absent
 
 IN_FLIGHT = (1, 64, 256)

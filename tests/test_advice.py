@@ -12,7 +12,7 @@ from kvtwist.cli.run import explain
 from kvtwist.client import Client, Condition, Increment, Put
 from kvtwist.errors import OutcomeUnknown
 from kvtwist.proxies.http.consul import replies
-from kvtwist.proxies.redis import failures
+from kvtwist.proxies.redis import error_replies
 from kvtwist.testing import SimulatedCluster
 from kvtwist.wire.codecs.error_codec import read_error
 
@@ -83,7 +83,7 @@ class TextTests(SynchronousTestCase):
         self.assertEqual(str(error), fact)
         for shown in (
             explain(error),
-            str(failures.error_of(Failure(error), lambda text: None)),
+            str(error_replies.error_of(Failure(error), lambda text: None)),
             replies.of_error(error).body.decode(),
         ):
             self.assertIn(f"{fact}: {OutcomeUnknown().advice}", shown)

@@ -48,7 +48,7 @@ from kvtwist.client import Scan as TwistedScan
 from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.kv.watching.watch import close_with
-from kvtwist.client.lazy import queue_names
+from kvtwist.client.lazy_imports import queue_names
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.operations import checked_bytes
 from kvtwist.client.queues.model.policy import ATTEMPTS_MAX, JITTER

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.aio import django_jobs
-from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working import timeout_stacks
 from kvtwist.client.queues.working.handlers import Running, check_result
 from kvtwist.client.queues.working.worker import Stoppable
 
@@ -36,7 +36,7 @@ def start(call: Callable[[], object], context: Context) -> Running:
 
     task = asyncio.get_running_loop().create_task(run(), context=context)
     task.add_done_callback(ended)
-    return Running(result, task.cancel, stack=lambda: stacks.of_coroutine(task.get_coro()))
+    return Running(result, task.cancel, stack=lambda: timeout_stacks.of_coroutine(task.get_coro()))
 
 
 async def work_until_stopped(worker: Stoppable, stop: asyncio.Event | None) -> None:

@@ -55,7 +55,7 @@ from kvtwist.client.batch_types import BlockingBatch, typed_as
 from kvtwist.client.json_values import from_json
 from kvtwist.client.kv.kv import KeyOrText, unique_keys
 from kvtwist.client.kv.watching.watch import Run, close_with
-from kvtwist.client.lazy import queue_names
+from kvtwist.client.lazy_imports import queue_names
 from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.operations import checked_bytes
 from kvtwist.client.queues.model.policy import ATTEMPTS_MAX, JITTER

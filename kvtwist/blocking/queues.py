@@ -25,10 +25,10 @@ from kvtwist.client.queues.queue import NamedQueue
 from kvtwist.client.queues.scheduling.scheduler import Scheduler, checked_series
 from kvtwist.client.queues.scheduling.times import Schedule
 from kvtwist.client.queues.typed import HasTypedJobs
+from kvtwist.client.queues.working.context_variables import ThreadVariables
 from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.scopes import scoped
 from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.client.queues.working.variables import ThreadVariables
 from kvtwist.client.queues.working.worker import (
     GRACE_SECONDS,
     Worker,

@@ -17,7 +17,7 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals
 from kvtwist.blocking.thread_queue import ThreadQueue
 from kvtwist.client import django_connections
-from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working import timeout_stacks
 from kvtwist.client.queues.working.handlers import Running, check_result
 from kvtwist.client.queues.working.worker import Stoppable
 from kvtwist.errors import Unavailable
@@ -75,7 +75,9 @@ class Threads:
             self._count += 1
         self._calls.put((on_thread, result))
         abandon = partial(self._abandoned.add, result)
-        return Running(result, abandon, is_thread=True, stack=lambda: stacks.of_thread(ident))
+        return Running(
+            result, abandon, is_thread=True, stack=lambda: timeout_stacks.of_thread(ident)
+        )
 
     def close(self) -> None:
         for _ in range(self._count):

@@ -20,7 +20,7 @@ from kvtwist.celery.inbox import Inbox
 from kvtwist.celery.process import log
 from kvtwist.client import Client as TwistedClient
 from kvtwist.client.queues.claiming.attempt import Attempt
-from kvtwist.client.queues.managing import repair
+from kvtwist.client.queues.managing import retry_and_cancel
 from kvtwist.client.queues.source import Source
 from kvtwist.client.queues.working.feed import Feed, Supply, unisolated
 from kvtwist.client.recipes.acquisition import unique_name
@@ -37,7 +37,7 @@ def queue_of(kv: Client, name: str) -> Queue:
 
 def purge(kv: Client, name: str) -> int:
     queue = queue_of(kv, name)
-    return int(on_io_thread(kv, lambda _: repair.purge(queue._twisted()._source)))
+    return int(on_io_thread(kv, lambda _: retry_and_cancel.purge(queue._twisted()._source)))
 
 
 class Jobs:

@@ -20,8 +20,8 @@ from kvtwist.cli.show import harmless
 from kvtwist.errors import KvtwistError
 
 if TYPE_CHECKING:
-    from kvtwist.cli.extent import Extent
     from kvtwist.cli.group import Invocation
+    from kvtwist.cli.import_progress import Extent
     from kvtwist.client import Client
 
 CONFIRM_VARIABLE: Final = "KVTWIST_CONFIRM"

@@ -21,7 +21,7 @@ from kvtwist.core.address import DEFAULT_PORT
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-    from kvtwist.cli.extent import Extent
+    from kvtwist.cli.import_progress import Extent
     from kvtwist.client import Client
 
 EPILOG = f"""{EXIT_CODES}

@@ -19,11 +19,11 @@ from kvtwist.cli.exit_codes import (
     EXIT_UNKNOWN,
     EXIT_USAGE,
 )
-from kvtwist.cli.extent import Extent
+from kvtwist.cli.import_progress import Extent
 from kvtwist.cli.show import Printer, json_of
 from kvtwist.cli.signals import Interruption, end_at_signals, end_by, hold_signals
 from kvtwist.client import Client
-from kvtwist.core.advice import explain
+from kvtwist.core.error_text import explain
 from kvtwist.errors import (
     ConfigurationError,
     HelloRefused,

@@ -36,16 +36,16 @@ from kvtwist.cli.exit_codes import (
     EXIT_UNKNOWN,
 )
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
+from kvtwist.cli.input_lines import Source, bad_input, line_limit_option
+from kvtwist.cli.line_grammar import commands_in, comment_hint, split_command
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
-from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import report_usage, usage_line
-from kvtwist.cli.words import commands_in, comment_hint, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.runtime.startup import end_imports
 
 if TYPE_CHECKING:
-    from kvtwist.cli.extent import Extent
+    from kvtwist.cli.import_progress import Extent
     from kvtwist.client import Client
 
 _Result = TypeVar("_Result")

@@ -8,7 +8,7 @@ from kvtwist.client.kv.scan import Scan
 from kvtwist.client.kv.snapshots.copy import RangeCopy
 from kvtwist.client.kv.snapshots.rounds import ChangeProbe
 from kvtwist.client.kv.watching.watch import Watch
-from kvtwist.client.lazy import queue_names
+from kvtwist.client.lazy_imports import queue_names
 from kvtwist.client.mirror import Mirror
 from kvtwist.client.operations import (
     Condition,
@@ -24,7 +24,7 @@ from kvtwist.client.operations import (
 )
 from kvtwist.client.recipes.acquisition import Acquisition
 from kvtwist.client.recipes.elections import Election, Leader
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.leases import Lease
 from kvtwist.client.recipes.locks import Lock
 from kvtwist.client.recipes.registrations import Registration

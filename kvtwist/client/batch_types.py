@@ -12,7 +12,7 @@ from typing import Any, TypeAlias, TypedDict, TypeVar, Unpack, cast, overload
 from twisted.internet.defer import Deferred
 
 from kvtwist.client.operations import Condition, Gives
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 
 A = TypeVar("A")
 B = TypeVar("B")

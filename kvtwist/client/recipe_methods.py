@@ -15,7 +15,7 @@ from kvtwist.client.queues.model.policy import ATTEMPTS_MAX, JITTER
 from kvtwist.client.recipes.acquisition import Acquisition
 from kvtwist.client.recipes.arguments import TTL_SECONDS, check_not_evictable
 from kvtwist.client.recipes.elections import Election
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.leases import Lease, Leasing
 from kvtwist.client.recipes.locks import Lock
 from kvtwist.client.recipes.registrations import Registering, Registration
@@ -23,7 +23,7 @@ from kvtwist.client.recipes.semaphores import Permit
 from kvtwist.runtime.gather import all_of
 from kvtwist.runtime.semaphore import Semaphore
 
-if TYPE_CHECKING:  # `kvtwist.client.lazy` says why
+if TYPE_CHECKING:  # `kvtwist.client.lazy_imports` says why
     from kvtwist.client.queues.inspection import QueueStats
     from kvtwist.client.queues.managing.stats import CappedStats
     from kvtwist.client.queues.queue import Queue

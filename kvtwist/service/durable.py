@@ -33,8 +33,8 @@ from kvtwist.node.requests.backup_server import BackupServer
 from kvtwist.node.requests.bulk_requests import BulkRequests
 from kvtwist.node.requests.range_changes import RangeChanges
 from kvtwist.node.requests.watches import Watches
+from kvtwist.node.transactions.backup_pauses import Pauses
 from kvtwist.node.transactions.coordinator import Coordinator
-from kvtwist.node.transactions.pauses import Pauses
 from kvtwist.service.parts import Assembly, RaftParts
 from kvtwist.service.shared import Environment, Shared, Starter
 from kvtwist.storage.directory import DataDirectory, RolledBack

@@ -16,7 +16,7 @@ from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
-from kvtwist.node.monitoring.asker import Asker
+from kvtwist.node.monitoring.cluster_status import Asker
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.prefix_deletes import PrefixDeletes

@@ -3,8 +3,8 @@
 From the bottom up:
 
 * `engine` is the interface of a database. `rocks` implements it; the simulator has its own.
-* `frames` adds checksums, `layout` defines the keys.
-* `worker` is a thread that waits for the disk. `store` commits many writes together.
+* `checksums` frames each value, `layout` defines the keys.
+* `disk_threads` wait for the disk. `store` commits many writes together.
 * `reclaim` decides when the store compacts, to give disk space back.
 * `logs` stores Raft logs, `records` and `states` store the state machines of partitions.
 * `snapshots` reads and writes whole partitions. `backup` is the file of a whole cluster.

@@ -24,8 +24,8 @@ from kvtwist.core.state.fields import KIND, MalformedBytes, UnknownKind
 from kvtwist.core.state.outcomes import Changed, Unchanged
 from kvtwist.core.state.records import ABSENT
 from kvtwist.errors import StoreDamaged
+from kvtwist.storage.checksums import decode_frame, encode_frame
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DATA_PREFIX_BYTES
 
 _PACK_KIND: Final = KIND.pack(3, 1)

@@ -31,8 +31,8 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.cluster.version_floor import floor_of, with_floor
 from kvtwist.core.raft import Restored
 from kvtwist.errors import ConfigurationError, StoreDamaged
+from kvtwist.storage.checksums import decode_frame, encode_frame
 from kvtwist.storage.engine import Batch, Engine, EngineView
-from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import (
     DIVERGED,
     FORMAT,

@@ -28,9 +28,9 @@ from typing import Final
 from kvtwist.core.state.partition_state import expiry_key, expiry_of
 from kvtwist.core.state.range_changes import EXPIRIES_MAX
 from kvtwist.core.state.records import NEVER, RecordTuple
+from kvtwist.storage.checksums import encode_frame
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.expiry_window import ExpiryPage, ExpiryWindow
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import DATA_PREFIX_BYTES, DUE, data_prefix
 
 PAGE_ENTRIES = 1024

@@ -1,4 +1,4 @@
-"""The keys of a node's database. Each value is in a frame (`kvtwist.storage.frames`).
+"""The keys of a node's database. Each value is in a frame (`kvtwist.storage.checksums`).
 
 The first byte of a key is its kind. Keys of a Raft group continue with the group's id, in eight
 bytes, big-endian::

@@ -19,8 +19,8 @@ from kvtwist.core.raft import (
     SnapshotMetadata,
 )
 from kvtwist.errors import StoreDamaged
+from kvtwist.storage.checksums import decode_frame, encode_frame
 from kvtwist.storage.engine import Batch, EngineView
-from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import BASE, HARD, entry_key, group_key, group_of
 
 _HARD: Final = struct.Struct(">BQQQ")

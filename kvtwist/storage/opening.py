@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from kvtwist.storage.directory import DataDirectory, check_not_old
+from kvtwist.storage.disk_threads import Thread, Worker
 from kvtwist.storage.store import Store
-from kvtwist.storage.worker import Thread, Worker
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,9 @@ takes a `Measurement` now and then, and compacts what `Reclaimer.plan` returns:
    cannot see: old log entries, the write-ahead log, data that came and went between two
    measurements, and garbage from before a restart.
 
-While the disk is low (`kvtwist.storage.space`), writes wait for this space. Then the first rule
-takes partitions that have lost anything, and the second applies whenever there may be new garbage.
+While the disk is low (`kvtwist.storage.disk_reserve`), writes wait for this space. Then the first
+rule takes partitions that have lost anything, and the second applies whenever there may be new
+garbage.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import sys
 from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 
+from kvtwist.storage.disk_reserve import compaction_bytes_max
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.layout import (
     DUE,
@@ -29,7 +31,6 @@ from kvtwist.storage.layout import (
     group_of,
     groups_range,
 )
-from kvtwist.storage.space import compaction_bytes_max
 from kvtwist.storage.states import read_header
 
 MEASURE_SECONDS: Final = 15.0

@@ -34,8 +34,8 @@ from kvtwist.core.state.records import RecordTuple, encode_record
 from kvtwist.core.state.snapshot import Restore, Snapshot
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
+from kvtwist.storage.checksums import HEAD_BYTES, encode_frame
 from kvtwist.storage.engine import Batch, EngineView
-from kvtwist.storage.frames import HEAD_BYTES, encode_frame
 from kvtwist.storage.layout import (
     ANSWER,
     DATA_PREFIX_BYTES,

@@ -32,6 +32,8 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.status.histogram import Histogram
 from kvtwist.errors import DiskFull, OutcomeUnknown, StorageError, StoreFailed
+from kvtwist.storage.disk_reserve import DiskSpace
+from kvtwist.storage.disk_threads import AGAIN, Again, Worker
 from kvtwist.storage.engine import Batch, Engine, NotCached
 from kvtwist.storage.read_load import ReadLoad
 from kvtwist.storage.reclaim import (
@@ -42,9 +44,7 @@ from kvtwist.storage.reclaim import (
     Reclaimer,
     measure,
 )
-from kvtwist.storage.space import DiskSpace
 from kvtwist.storage.watermarks import Watermark, Watermarks
-from kvtwist.storage.worker import AGAIN, Again, Worker
 
 REOPEN_SECONDS: Final = 1.0
 """The pause between two attempts to reopen the database after the disk was full."""

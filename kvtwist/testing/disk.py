@@ -22,13 +22,13 @@ from twisted.python.failure import Failure
 
 from kvtwist.errors import DiskFull, StorageError, StoreFailed
 from kvtwist.storage.directory import DataDirectory
+from kvtwist.storage.disk_threads import AGAIN
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.layout import END, RECORD
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.store import Store
 from kvtwist.storage.watermarks import Watermark, Watermarks
-from kvtwist.storage.worker import AGAIN
 from kvtwist.testing.memory_engine import MemoryEngine
 from kvtwist.testing.network import Host
 
@@ -330,7 +330,7 @@ class SimulatedRevocations(RevocationFile):
 
 
 class SimulatedWorker:
-    """The thread of a host: a `kvtwist.storage.worker.Worker`.
+    """The thread of a host: a `kvtwist.storage.disk_threads.Worker`.
 
     A job has its effect when it ends. A host that is frozen or dead starts no more jobs, and gets
     no results.

@@ -16,9 +16,9 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.target import Target, address_of
 from kvtwist.core.events import Event
-from kvtwist.core.status.feed import Feed
+from kvtwist.core.status.dashboard_feed import Feed
+from kvtwist.core.status.dashboard_messages import Message, view_of
 from kvtwist.core.status.rates import RequestRates
-from kvtwist.core.status.view import Message, view_of
 from kvtwist.core.words import FROZEN, joined
 from kvtwist.errors import Unavailable
 from kvtwist.service import Node

@@ -11,8 +11,8 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.target import Target
 from kvtwist.core.events import Event
+from kvtwist.core.status.dashboard_messages import ClusterView, view_of
 from kvtwist.core.status.rates import RequestRates
-from kvtwist.core.status.view import ClusterView, view_of
 from kvtwist.wire.event_reader import EventReader
 from kvtwist.wire.survey import Ask, Survey
 

@@ -1,8 +1,9 @@
 """``/events``: the open pages, and what they get.
 
 Each page keeps one request open, and gets server-sent events: ``data:`` and a JSON list of
-messages (`kvtwist.core.status.view`). The browser connects again by itself after a break. An
-empty list is a heartbeat: without it, a page could not tell a quiet cluster from a hung server.
+messages (`kvtwist.core.status.dashboard_messages`). The browser connects again by itself after a
+break. An empty list is a heartbeat: without it, a page could not tell a quiet cluster from a hung
+server.
 
 A page that does not read must not fill the memory of this process. While its connection accepts no
 more data, it gets no messages. After that it gets everything anew.
@@ -21,7 +22,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 from zope.interface import implementer
 
-from kvtwist.core.status.view import Message
+from kvtwist.core.status.dashboard_messages import Message
 
 VIEWERS_MAX: Final = 32
 HEARTBEAT_SECONDS: Final = 1.0

@@ -21,8 +21,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.events import Event
-from kvtwist.core.status.feed import Feed
-from kvtwist.core.status.view import ClusterView, Message
+from kvtwist.core.status.dashboard_feed import Feed
+from kvtwist.core.status.dashboard_messages import ClusterView, Message
 from kvtwist.errors import KvtwistError
 from kvtwist.web.source import ClusterSource
 from kvtwist.web.viewers import Viewers

@@ -16,9 +16,9 @@ from kvtwist.client import django_connections
 from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.scheduling.scheduler import Scheduler
 from kvtwist.client.queues.source import Source
+from kvtwist.client.queues.working.context_copies import ReportShared
+from kvtwist.client.queues.working.context_variables import ThreadVariables
 from kvtwist.client.queues.working.handlers import Running, Start
-from kvtwist.client.queues.working.sharing import ReportShared
-from kvtwist.client.queues.working.variables import ThreadVariables
 from kvtwist.client.queues.working.worker import Worker, local_worker
 from kvtwist.core.text import quoted
 from kvtwist.errors import ConfigurationError

@@ -17,10 +17,10 @@ from kvtwist.blocking import calls
 from kvtwist.client.operations import Put
 from kvtwist.client.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.client.queues.typed import TypedQueue
+from kvtwist.client.queues.working.context_copies import ReportShared
+from kvtwist.client.queues.working.context_variables import TaskVariables, ThreadVariables
 from kvtwist.client.queues.working.scopes import scoped
-from kvtwist.client.queues.working.sharing import ReportShared
 from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.client.queues.working.variables import TaskVariables, ThreadVariables
 from kvtwist.client.queues.working.worker import GRACE_SECONDS, Options, checked_options
 from kvtwist.runtime.waiting import shielded
 

@@ -15,7 +15,7 @@ from kvtwist import aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking import work as blocking_work
 from kvtwist.client.log import write_record
-from kvtwist.client.queues.working.sharing import copy_values
+from kvtwist.client.queues.working.context_copies import copy_values
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 from kvtwist.workers import command_line

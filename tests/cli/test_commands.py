@@ -16,8 +16,8 @@ from kvtwist.cli.cluster import ring as cluster_commands
 from kvtwist.cli.cluster.status import status
 from kvtwist.cli.data import batch
 from kvtwist.cli.data import one_key as data
+from kvtwist.cli.input_lines import Source
 from kvtwist.cli.show import Printer
-from kvtwist.cli.source import Source
 from kvtwist.client import Client, Put, Record
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.ring import RING_SIZE, Ring, hash_bytes

@@ -5,8 +5,8 @@ from itertools import product
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.source import Source
-from kvtwist.cli.words import commands_in
+from kvtwist.cli.input_lines import Source
+from kvtwist.cli.line_grammar import commands_in
 from kvtwist.errors import ConfigurationError
 
 

@@ -6,8 +6,8 @@ import sys
 import click
 
 from kvtwist.cli.group import Command
+from kvtwist.cli.input_lines import Source
 from kvtwist.cli.program import cli
-from kvtwist.cli.source import Source
 from kvtwist.errors import ConfigurationError
 from tests.cli.test_main import CommandLineTestCase
 from tests.cli.test_shell import ShellCase

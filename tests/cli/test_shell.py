@@ -14,11 +14,11 @@ from unittest import mock
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.cli import confirmation, shell
+from kvtwist.cli.input_lines import Source
 from kvtwist.cli.program import Invocation
 from kvtwist.cli.shell import Shell, completions
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated
-from kvtwist.cli.source import Source
 from kvtwist.errors import ConfigurationError, OutcomeUnknown
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console

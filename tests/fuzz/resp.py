@@ -16,7 +16,7 @@ from contextlib import suppress
 
 from kvtwist.errors import TooLarge
 from kvtwist.proxies.redis.commands.arguments import Databases
-from kvtwist.proxies.redis.commands.table import bind
+from kvtwist.proxies.redis.commands.declaration import bind
 from kvtwist.proxies.redis.patterns import Pattern
 from kvtwist.proxies.redis.resp import OVERSIZED, Error, Parser, encode, size_bytes
 from kvtwist.proxies.redis.view import View

@@ -17,7 +17,7 @@ from kvtwist.core.address import parse_address
 from kvtwist.core.state.answers import BelowWindow, UnknownSession, Written
 from kvtwist.core.state.commands import NO_SESSION, OpenSession, Write
 from kvtwist.core.state.operations import Delete, Increment
-from kvtwist.core.status.view import ClusterView
+from kvtwist.core.status.dashboard_messages import ClusterView
 from kvtwist.errors import (
     ConfigurationError,
     EngineUnavailable,

@@ -13,7 +13,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.client import Increment
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
-from kvtwist.core.status.doubts import Doubt, doubts
+from kvtwist.core.status.in_doubt import Doubt, doubts
 from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage.offline.check import check_view

@@ -20,7 +20,7 @@ from kvtwist.blocking import direct_gets
 from kvtwist.client import Get, Increment, Put
 from kvtwist.core.ring import partition_of, partitions_of
 from kvtwist.core.state.operations import number_of
-from kvtwist.node.transactions.ages import Ages
+from kvtwist.node.transactions.hybrid_clock import Ages
 
 SIGNALS = 500
 SIGNALS_PER_CLIENT = 25

@@ -22,7 +22,7 @@ from twisted.web.resource import Resource
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.ring import hash_bytes, partition_of
-from kvtwist.core.status.view import timeline_message
+from kvtwist.core.status.dashboard_messages import timeline_message
 from kvtwist.core.timeline import TimelineItem
 from kvtwist.errors import Unavailable
 from kvtwist.web.page import page

@@ -19,7 +19,7 @@ from kvtwist import __version__
 from kvtwist.errors import LockLost
 from kvtwist.workers import command_line
 from kvtwist.workers.pool import parent
-from kvtwist.workers.pool.remote import WorkerConnection
+from kvtwist.workers.pool.remote_attempt import WorkerConnection
 from tests.processes.nodes import SECONDS_MAX
 
 CHILD = f"""

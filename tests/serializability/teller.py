@@ -14,7 +14,7 @@ from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Recor
 from kvtwist.client.kv.transactions import Transaction
 from kvtwist.client.kv.updating.pending_records import PendingRecord
 from kvtwist.client.operations import Operation, checked_batch
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.renewal import Renewal
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.core.state.records import UNASSIGNED

@@ -14,9 +14,9 @@ from kvtwist.core.state.commands import Command, OpenSession, Write, encode
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import ConfigurationError, StoreDamaged, StoreFailed, StoreLocked
 from kvtwist.storage import logs
+from kvtwist.storage.checksums import encode_frame
 from kvtwist.storage.directory import NODE_MARK, DataDirectory
 from kvtwist.storage.engine import Batch, Engine
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import (
     ANSWER,
     BASE,

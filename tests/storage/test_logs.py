@@ -17,8 +17,8 @@ from kvtwist.core.raft import (
 )
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
+from kvtwist.storage.checksums import encode_frame
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import BASE, ENTRY, entry_key, group_key, groups_range
 from kvtwist.storage.logs import save, save_base, save_replaced
 from kvtwist.testing.memory_engine import MemoryEngine

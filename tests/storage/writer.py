@@ -48,11 +48,11 @@ from kvtwist.node.replication.log import compaction
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.storage.directory import DataDirectory
+from kvtwist.storage.disk_threads import Thread
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.store import Store
-from kvtwist.storage.worker import Thread
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.write_batch import WriteBatch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvtwist.core.address import Address
 from kvtwist.core.events import Event
-from kvtwist.core.status.view import ClusterView
+from kvtwist.core.status.dashboard_messages import ClusterView
 from kvtwist.web.source import ClusterSource
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.status.view import view_of
+from kvtwist.core.status.dashboard_messages import view_of
 from kvtwist.node.limits import Limits
 from kvtwist.web.source import ClusterSource
 from kvtwist.web.watcher import Watcher

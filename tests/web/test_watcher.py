@@ -10,12 +10,12 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.events import Event
-from kvtwist.core.status.feed import ITEMS_MAX
-from kvtwist.core.status.view import ClusterView, NodeView
+from kvtwist.core.status.dashboard_feed import ITEMS_MAX
+from kvtwist.core.status.dashboard_messages import ClusterView, NodeView
 from kvtwist.errors import Unavailable
 from kvtwist.web.source import ClusterSource
 from kvtwist.web.watcher import LOOK_SECONDS, SEND_SECONDS, Watcher
-from tests.core.status.test_view import elected, event, verdict, view
+from tests.core.status.test_dashboard_messages import elected, event, verdict, view
 from tests.web.test_viewers import Page, received, site_of
 
 

@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from kvtwist.cli.bench.workload import LatencyHistogram, Random01, Tally, Workload
-from kvtwist.cli.existing import value_sizes
+from kvtwist.cli.existing_keys import value_sizes
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE, EXIT_UNKNOWN
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.cluster.ring import no_cluster
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.probe import probe

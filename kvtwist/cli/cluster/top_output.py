@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from kvtwist.cli.show import Printer, counted, field_of, harmless, json_of, table
-from kvtwist.core.status.load import Load, Name, ranked
+from kvtwist.core.status.busiest import Load, Name, ranked
 from kvtwist.wire.codecs.load_codec import KEY_BYTES_MAX, Caller, Sample
 
 _RATES: Final = ("REQUESTS/S", "BYTES IN/S", "BYTES OUT/S")
@@ -21,7 +21,7 @@ _FRAME_LINES: Final = 8
 class View(NamedTuple):
     """The options of ``kvcli top``.
 
-    :ivar order: one of `kvtwist.core.status.load.ORDERS`.
+    :ivar order: one of `kvtwist.core.status.busiest.ORDERS`.
     :ivar seconds: of one sample.
     :ivar all_callers: show only callers, but all that are connected, with their certificates.
     """

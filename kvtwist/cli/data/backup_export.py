@@ -22,8 +22,8 @@ from typing import IO, Final
 from kvtwist.cli.data.consul_flags import META_PREFIX, Sidecar, read_sidecar
 from kvtwist.cli.data.key_kinds import by_kind, helper_kind
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK, EXIT_OUTPUT
-from kvtwist.cli.extent import reworded
 from kvtwist.cli.files.backup_input import name_of, open_backup
+from kvtwist.cli.import_progress import reworded
 from kvtwist.cli.run import report
 from kvtwist.cli.show import Printer, counted, json_of
 from kvtwist.core.state.cleanup import HOLDER

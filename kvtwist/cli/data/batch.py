@@ -15,13 +15,13 @@ import click
 
 from kvtwist.cli.data.command import binary_stdin, version_fields
 from kvtwist.cli.exit_codes import EXIT_OK
-from kvtwist.cli.extent import reworded
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
+from kvtwist.cli.import_progress import reworded
+from kvtwist.cli.input_lines import Source, bad_input, line_limit_option
+from kvtwist.cli.line_grammar import commands_in, comment_hint
 from kvtwist.cli.quantities import size_between, ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
-from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import without_value
-from kvtwist.cli.words import commands_in, comment_hint
 from kvtwist.errors import ConfigurationError, TooLarge
 
 if TYPE_CHECKING:

@@ -63,7 +63,7 @@ async def lock(
     """
     from twisted.internet import reactor
 
-    from kvtwist.cli.data.job import Job, end_like
+    from kvtwist.cli.data.process_tree import Job, end_like
     from kvtwist.cli.run import report
     from kvtwist.client.recipes.renewal import RETRY_PART, SAFE_PART
     from kvtwist.wire.clock import Ticker

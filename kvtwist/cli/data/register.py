@@ -61,7 +61,7 @@ async def register(
     """
     from twisted.internet.defer import Deferred
 
-    from kvtwist.cli.data.job import Job, end_like
+    from kvtwist.cli.data.process_tree import Job, end_like
     from kvtwist.cli.run import running_reactor
 
     _check_dashes(key, value, command)

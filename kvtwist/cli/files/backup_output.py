@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from typing import IO, BinaryIO, Final
 
-from kvtwist.storage.space import default_reserve_bytes
+from kvtwist.storage.disk_reserve import default_reserve_bytes
 
 MEMORY_BYTES_MAX: Final = 64 << 20
 _CHUNK_BYTES: Final = 64 << 10

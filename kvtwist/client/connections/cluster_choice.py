@@ -14,8 +14,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.client.connections.links import Links, log_if_bug
-from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.core.cluster.cluster_ids import Vote, disagreement, majority
 from kvtwist.errors import NotSent
 from kvtwist.wire import commands

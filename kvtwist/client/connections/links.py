@@ -41,8 +41,8 @@ from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import BUSY_NOTICES, PROGRESS_NOTICES, Handshake, features, shown
 from kvtwist.wire.link.intervals import LinkTimes
+from kvtwist.wire.link.keepalive import PingsOnDemand
 from kvtwist.wire.link.link import Link
-from kvtwist.wire.link.ping_schedule import PingsOnDemand
 from kvtwist.wire.link.tunnel_endpoint import TunnelEndpoint
 from kvtwist.wire.net.endpoint import Dialer, is_name
 from kvtwist.wire.tls import Tls

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.client.connections.transit import transit_seconds
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.core.address import Address
 from kvtwist.errors import NotSent
 from kvtwist.wire.commands import Tunnel

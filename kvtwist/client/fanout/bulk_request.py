@@ -18,8 +18,8 @@ from kvtwist.client.connections.route import Route
 from kvtwist.client.fanout.plain_reads import PlainRead, partition_of_fewest
 from kvtwist.client.fanout.scatter import Part, Scatter
 from kvtwist.client.sending import results
-from kvtwist.client.sending.causes import raise_from
 from kvtwist.client.sending.clearance import Obstacle, obstacle_to, too_late
+from kvtwist.client.sending.error_chains import raise_from
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.retries import work_seconds
 from kvtwist.client.sending.runner import RequestRunner

@@ -14,9 +14,9 @@ from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred, DeferredQueue
 
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.client.connections.links import abandon
 from kvtwist.client.connections.route import Route
-from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.client.fanout.node_calls import NodeCalls
 from kvtwist.client.sending.leaders import Partition
 from kvtwist.client.sending.retries import attempt_seconds

@@ -12,11 +12,11 @@ from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
+from kvtwist.client.connections.distance import ROUND_TRIPS, transit_seconds
 from kvtwist.client.connections.route import Route
-from kvtwist.client.connections.transit import ROUND_TRIPS, transit_seconds
 from kvtwist.client.fanout.calls import ParkedCall, QueuedCall, is_crowded
 from kvtwist.client.fanout.watch_starts import WatchStarts
-from kvtwist.client.sending.causes import raise_from
+from kvtwist.client.sending.error_chains import raise_from
 from kvtwist.client.sending.retries import (
     ATTEMPT_SECONDS,
     GRACE_SECONDS,

@@ -29,8 +29,8 @@ from typing import Any, TypeVar, cast
 from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.protocols import amp
 
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.client.connections.links import Links
-from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.client.fanout.bulk_request import BulkRequest, PlainGetMany
 from kvtwist.client.fanout.cluster_clock import Bounds, ClockReader
 from kvtwist.client.kv.atomic_reads import AtomicRead

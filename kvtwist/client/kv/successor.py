@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.client.connections.links import Links, log_if_bug
 from kvtwist.client.kv.view import View
-from kvtwist.client.sending.maps import Maps
+from kvtwist.client.sending.map_cache import Maps
 from kvtwist.client.sending.retries import whole_ms
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.version_floor import floor_of

@@ -12,8 +12,8 @@ from twisted.internet.interfaces import IReactorCore
 from kvtwist.client.connections.links import Links
 from kvtwist.client.fanout.node_calls import NodeCalls
 from kvtwist.client.fanout.scan_pages import ScanPages
-from kvtwist.client.kv.dropped import close_when_dropped
 from kvtwist.client.kv.hot_transactions import HotTransactions
+from kvtwist.client.kv.unclosed import close_when_dropped
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.tracing import Trace
 from kvtwist.core.state.records import KEEP_TTL

@@ -47,7 +47,7 @@ from kvtwist.client.queues.model.layout import (
 from kvtwist.client.queues.model.metadata import JobMetadata
 from kvtwist.client.queues.model.spans import JobSpan, JobTracer, begin_span
 from kvtwist.client.queues.source import Source, known_queue
-from kvtwist.client.recipes.held import HeldLock, check_held, fenced
+from kvtwist.client.recipes.held_lock import HeldLock, check_held, fenced
 from kvtwist.errors import ConditionsFailed, JobExists, KvtwistError, TooLarge
 
 Kind = Literal["batch", "transaction"]

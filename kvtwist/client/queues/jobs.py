@@ -27,7 +27,7 @@ from kvtwist.client.queues.model.layout import due_seconds, id_of
 from kvtwist.client.queues.model.lifecycle import Event
 from kvtwist.client.queues.model.policy import checked_delay
 from kvtwist.client.queues.scheduling.times import time_of_job
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.records import TransactionResult
 
 RESULT_TTL_SECONDS: Final = 86_400.0

@@ -14,7 +14,7 @@ from kvtwist.client.queues.enqueue import Commit, checked_commit
 from kvtwist.client.queues.inspection import located, version_of_value
 from kvtwist.client.queues.model.layout import Layout, shown
 from kvtwist.client.queues.source import Source
-from kvtwist.client.recipes.held import HeldLock, check_held
+from kvtwist.client.recipes.held_lock import HeldLock, check_held
 from kvtwist.errors import JobExists
 
 

@@ -20,7 +20,7 @@ from kvtwist.client.queues import inspection
 from kvtwist.client.queues.enqueue import commit_jobs, refusing_functions
 from kvtwist.client.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.client.queues.jobs import Job
-from kvtwist.client.queues.managing import repair, stats
+from kvtwist.client.queues.managing import retry_and_cancel, stats
 from kvtwist.client.queues.managing.results import read_result, wait_for_result
 from kvtwist.client.queues.managing.workers import WorkerInfo, list_workers
 from kvtwist.client.queues.model.layout import Layout, stored
@@ -37,11 +37,11 @@ from kvtwist.client.queues.scheduling.scheduler import Scheduler, checked_series
 from kvtwist.client.queues.scheduling.times import Schedule, checked_name
 from kvtwist.client.queues.source import Source, known_queue
 from kvtwist.client.queues.typed import HasTypedJobs
+from kvtwist.client.queues.working.context_copies import SharingWarning
+from kvtwist.client.queues.working.context_variables import TaskVariables
 from kvtwist.client.queues.working.handlers import Running, twisted_start
 from kvtwist.client.queues.working.scopes import scoped
-from kvtwist.client.queues.working.sharing import SharingWarning
 from kvtwist.client.queues.working.taking import CLAIM_TTL_SECONDS, Taking
-from kvtwist.client.queues.working.variables import TaskVariables
 from kvtwist.client.queues.working.worker import (
     GRACE_SECONDS,
     checked_options,
@@ -54,7 +54,7 @@ from kvtwist.client.recipes.arguments import (
     checked_wait,
     helper_prefix,
 )
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.typed.forms import Twisted
 from kvtwist.core.text import quoted
 
@@ -364,14 +364,14 @@ class Queue(NamedQueue, HasTypedJobs):
 
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
-        return Deferred.fromCoroutine(repair.retry(self._source, stored(id)))
+        return Deferred.fromCoroutine(retry_and_cancel.retry(self._source, stored(id)))
 
     def retry_all(self) -> Deferred[int]:
         """Restart all dead letters, and return their number.
 
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
-        return Deferred.fromCoroutine(repair.retry_all(self._source))
+        return Deferred.fromCoroutine(retry_and_cancel.retry_all(self._source))
 
     def cancel(self, id: str) -> Deferred[bool]:
         """Remove the job with this `id`, in any state, and return whether it existed.
@@ -380,13 +380,13 @@ class Queue(NamedQueue, HasTypedJobs):
 
         :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
-        return Deferred.fromCoroutine(repair.cancel(self._source, stored(id)))
+        return Deferred.fromCoroutine(retry_and_cancel.cancel(self._source, stored(id)))
 
 
 def cancel_all(
     queue: Queue,
-    report: repair.Report = lambda *_: None,
+    report: retry_and_cancel.Report = lambda *_: None,
     warn: Callable[[str], None] = lambda _: None,
 ) -> Deferred[int]:
     """Remove all jobs and dead letters for ``kvcli queue cancel --all``. Returns their number."""
-    return Deferred.fromCoroutine(repair.cancel_all(queue._source, report, warn))
+    return Deferred.fromCoroutine(retry_and_cancel.cancel_all(queue._source, report, warn))

@@ -15,7 +15,7 @@ from kvtwist.client.queues.jobs import RESULT_TTL_SECONDS
 from kvtwist.client.queues.managing.workers import WorkerInfo
 from kvtwist.client.queues.scheduling.listing import ScheduleInfo
 from kvtwist.client.queues.scheduling.times import Schedule
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.records import TransactionResult
 from kvtwist.client.typed.codecs import Codec, T, ValueType
 from kvtwist.client.typed.forms import (

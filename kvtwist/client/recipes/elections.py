@@ -11,7 +11,7 @@ from kvtwist.client.kv.kv import KV
 from kvtwist.client.operations import Duration, checked_bytes
 from kvtwist.client.recipes.acquisition import Acquisition
 from kvtwist.client.recipes.arguments import TTL_SECONDS
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.locks import Lock
 from kvtwist.client.recipes.outages import (
     persist,

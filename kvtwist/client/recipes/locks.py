@@ -31,7 +31,7 @@ from kvtwist.client.recipes.acquisition import (
     unique_name,
 )
 from kvtwist.client.recipes.arguments import checked_lease, checked_wait
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.lock_reservation import Reservation
 from kvtwist.client.recipes.outages import (
     persist,

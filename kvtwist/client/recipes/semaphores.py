@@ -31,7 +31,7 @@ from kvtwist.client.recipes.arguments import (
     checked_wait,
     helper_prefix,
 )
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.locks import hold
 from kvtwist.client.recipes.outages import (
     persist,

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvtwist.client.sending.window import LATENCIES_TO_ANSWER, RESERVE_SECONDS, TIMEOUT_PART
 from kvtwist.wire.connection.calls import BUSY_SECONDS
-from kvtwist.wire.overload.budget import ITERATION_SECONDS
+from kvtwist.wire.overload.work_budget import ITERATION_SECONDS
 
 LIMIT_MIN: Final = 1 / 8
 """The lowest limit, at which the client pauses for seven latencies after an attempt. With a higher

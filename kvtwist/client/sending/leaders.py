@@ -21,7 +21,7 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.client.connections.links import Links, log_if_bug
 from kvtwist.client.connections.route import Route
-from kvtwist.client.sending.maps import Maps
+from kvtwist.client.sending.map_cache import Maps
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.retries import ATTEMPT_SECONDS, lesson_of
 from kvtwist.core.cluster.partition_map import PartitionMap

@@ -39,7 +39,7 @@ from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.client.sending.causes import raise_from
+from kvtwist.client.sending.error_chains import raise_from
 from kvtwist.client.sending.session_scope import SessionScope
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.fields import U64_MAX

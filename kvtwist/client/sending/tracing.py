@@ -40,7 +40,7 @@ class Trace:
     """The attempts of one call.
 
     :param key: the whole key or prefix.
-    :param owner: stays alive until the call ends (`kvtwist.client.kv.dropped`).
+    :param owner: stays alive until the call ends (`kvtwist.client.kv.unclosed`).
     :ivar idle_seconds: are left out of the duration, such as a caller's work between scanned items.
     :ivar function_error: what the function of an update has raised. It stays as it is.
     """

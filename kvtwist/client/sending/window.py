@@ -29,8 +29,8 @@ from heapq import heapify, heappop, heappush
 from itertools import chain
 from typing import Any, Final, Protocol
 
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.client.connections.route import Route
-from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.client.sending.retries import Pace
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Generic, overload
 
 from kvtwist.client.operations import Consistency, Duration, Put, checked_function, checked_list
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.leases import Lease
 from kvtwist.client.records import Record
 from kvtwist.client.typed.codecs import (

@@ -52,7 +52,7 @@ class Seen:
     :ivar small_seconds: for how long the cluster has been small; ``None`` if it is not.
     :ivar slow: the members whose disks are too slow for a switch.
     :ivar blocking_seconds: for how long members have kept a shared log from spreading out
-        (`kvtwist.core.controller.blockers`).
+        (`kvtwist.core.controller.layout_blockers`).
     """
 
     reached: Collection[tuple[int, int]] = ()

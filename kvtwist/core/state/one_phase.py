@@ -14,8 +14,8 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.execution import admit, execute, locked, store_changes
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.state.plan import join
 from kvtwist.core.state.sessions import Session
+from kvtwist.core.state.transaction_plan import join
 from kvtwist.core.state.two_phase import placed, vote_of
 
 Entered: TypeAlias = tuple[PartitionState, ChangeHistory | None]

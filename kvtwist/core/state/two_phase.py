@@ -41,7 +41,6 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.execution import Execution, admit, execute, locked, store_changes
 from kvtwist.core.state.outcomes import Changed, Result, Unchanged, without_large_values
 from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.state.plan import join
 from kvtwist.core.state.records import UNASSIGNED, RecordTuple
 from kvtwist.core.state.sessions import Session
 from kvtwist.core.state.steps import (
@@ -52,6 +51,7 @@ from kvtwist.core.state.steps import (
     Prepare,
     Resolve,
 )
+from kvtwist.core.state.transaction_plan import join
 from kvtwist.core.state.transactions import Coordinated, Intent
 
 

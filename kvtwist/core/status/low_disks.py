@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from kvtwist.core.status.copies import copies
 from kvtwist.core.status.health import NEEDS_SNAPSHOT, OUTRUN, SNAPSHOT_FAILS, Cause, Verdict
+from kvtwist.core.status.snapshots import copies
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.words import names
 

@@ -26,8 +26,6 @@ from kvtwist.core.status.conflicts import (
     quarantines,
     refused_clones,
 )
-from kvtwist.core.status.copies import cannot_catch_up, copy_notes
-from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
 from kvtwist.core.status.eviction import eviction_of
 from kvtwist.core.status.health import (
     Cause,
@@ -41,6 +39,7 @@ from kvtwist.core.status.health import (
     unless_leaderless,
     unless_out_of_reach,
 )
+from kvtwist.core.status.in_doubt import Doubt, doubts, with_doubts
 from kvtwist.core.status.layouts import layout_notes, unless_stuck, with_layout
 from kvtwist.core.status.links import Link, LinkFault, broken_links, link_faults, unconnected
 from kvtwist.core.status.low_disks import (
@@ -50,7 +49,7 @@ from kvtwist.core.status.low_disks import (
     refuses_growth,
     with_low_disks,
 )
-from kvtwist.core.status.notes import distance_notes, flapping_notes, notes
+from kvtwist.core.status.member_notes import distance_notes, flapping_notes, notes
 from kvtwist.core.status.overload import with_overload
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
@@ -66,6 +65,7 @@ from kvtwist.core.status.slow_members import (
     with_slow_members,
     with_starved_members,
 )
+from kvtwist.core.status.snapshots import cannot_catch_up, copy_notes
 from kvtwist.core.status.summary import (
     OUT_OF_REACH,
     UP,

@@ -26,7 +26,7 @@ from kvtwist.client.operations import Delete, Put
 from kvtwist.client.queues.model.failures import error_text, traceback_text
 from kvtwist.client.queues.model.layout import stored
 from kvtwist.client.queues.scheduling.times import time_of_job
-from kvtwist.client.queues.working.variables import ThreadVariables
+from kvtwist.client.queues.working.context_variables import ThreadVariables
 from kvtwist.client.recipes.arguments import helper_prefix
 from kvtwist.django.clients import shared_client
 from kvtwist.django.tasks.framework import (

@@ -14,11 +14,11 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
-from kvtwist.core.status.load import ORDERS, HeavyHitters, Load, ranked
+from kvtwist.core.status.busiest import ORDERS, HeavyHitters, Load, ranked
 from kvtwist.errors import MalformedRequest, Overloaded
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.monitoring import shares
-from kvtwist.node.monitoring.shares import Shares
+from kvtwist.node.monitoring import load_shares
+from kvtwist.node.monitoring.load_shares import Shares
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import BoxLimits, BoxReader, Parts
@@ -114,7 +114,9 @@ class Sampler:
 
     def _start_counting(self) -> None:
         for table in self.tables:
-            usual = {name: row for name, row in table.items() if row[0].command in shares.COUNTED}
+            usual = {
+                name: row for name, row in table.items() if row[0].command in load_shares.COUNTED
+            }
             self._usual.append((table, usual))
             for name, (codec, responder, tally) in usual.items():
                 table[name] = codec, partial(self._respond, codec.command, responder), tally
@@ -137,7 +139,7 @@ class Sampler:
     ) -> Any:
         if arguments.get("forwarded"):  # the first node counts it, and knows the caller
             return responder(connection, arguments)
-        self._count(connection, shares.of_request(command, arguments, self._partitions), True)
+        self._count(connection, load_shares.of_request(command, arguments, self._partitions), True)
         answer = responder(connection, arguments)
         later = answer.answer if isinstance(answer, Parked) else answer
         if isinstance(later, Deferred):
@@ -160,7 +162,7 @@ class Sampler:
         arguments: Arguments,
     ) -> Arguments:
         if self._samples:
-            found = shares.of_answer(command, arguments, answer, self._partitions)
+            found = load_shares.of_answer(command, arguments, answer, self._partitions)
             if found.size_bytes:
                 self._count(connection, found, False)
         return answer

@@ -21,7 +21,7 @@ from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.replication.serving.partition import Partition
-from kvtwist.node.transactions.ages import AGE_PER_SECOND, Ages
+from kvtwist.node.transactions.hybrid_clock import AGE_PER_SECOND, Ages
 
 HOLD_SECONDS_MAX: Final = 0.5
 AGE_SECONDS_MAX: Final = 2

@@ -1,4 +1,4 @@
-"""Keeps disks from filling up, so that deletes can always be written (`kvtwist.storage.space`).
+"""Keeps space on each disk, so that deletes can be written (`kvtwist.storage.disk_reserve`).
 
 * A leader refuses a write that stores a value, unless a quorum has free space for it. It decides
   before it proposes. Members tell their free space in their node heartbeats; one that tells none
@@ -35,7 +35,7 @@ from kvtwist.core.words import names
 from kvtwist.errors import DiskFull, KvtwistError, Unavailable
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.replication.driving.replica import Replica
-from kvtwist.storage.space import DiskSpace
+from kvtwist.storage.disk_reserve import DiskSpace
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 AMPLIFICATION: Final = 8

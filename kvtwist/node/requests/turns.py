@@ -1,8 +1,8 @@
 """Answers the watches of clients that share work: a change wakes one of them, not all.
 
 All waiters of a prefix share one ordinary watch, so writes cost the same however many there are.
-`kvtwist.core.line` decides who gets its changes. At a checkpoint of the history all are answered,
-because their cursors must follow other keys' writes.
+`kvtwist.core.waiting_line` decides who gets its changes. At a checkpoint of the history all are
+answered, because their cursors must follow other keys' writes.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple, Protocol
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.core.line import Line
 from kvtwist.core.rights import Principal
 from kvtwist.core.state.changes import Change
 from kvtwist.core.state.scan import after_prefix
+from kvtwist.core.waiting_line import Line
 from kvtwist.errors import Forbidden, MalformedRequest
 from kvtwist.wire.connection.connection import Arguments
 

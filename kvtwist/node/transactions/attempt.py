@@ -14,8 +14,8 @@ from zlib import crc32
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from kvtwist.core.state.answers import Answer, Voted, WriteAnswer
-from kvtwist.core.state.plan import join
 from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare
+from kvtwist.core.state.transaction_plan import join
 from kvtwist.core.text import quoted
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.serving.lock_queue import QueueEntry

@@ -20,7 +20,7 @@ PLACES: Final = 3
 class Ticket:
     """The wish to change *keys*.
 
-    :param age: the oldest goes first (`kvtwist.node.transactions.ages`).
+    :param age: the oldest goes first (`kvtwist.node.transactions.hybrid_clock`).
     :param admit: called when it has waited, and has a place for each key.
 
     :ivar missing: the keys without a place yet, from the last to the one that it waits for.

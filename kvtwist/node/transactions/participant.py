@@ -26,7 +26,7 @@ from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.requests.router import Router
 from kvtwist.node.ticks import TICK_SECONDS
-from kvtwist.node.transactions.ages import Ages
+from kvtwist.node.transactions.hybrid_clock import Ages
 from kvtwist.node.transactions.leaderships import Leaderships
 from kvtwist.node.transactions.messenger import Messenger
 from kvtwist.node.transactions.work import Work

@@ -24,7 +24,7 @@ from kvtwist.errors import OutcomeUnknown, Overloaded, Unavailable
 from kvtwist.proxies.common.connections import Connections
 from kvtwist.proxies.redis.commands.unsupported import Unsupported
 from kvtwist.proxies.redis.config import Limits
-from kvtwist.proxies.redis.failures import error_of
+from kvtwist.proxies.redis.error_replies import error_of
 from kvtwist.proxies.redis.resp import Error, Parser, Reply, Request, encode, size_bytes
 from kvtwist.proxies.redis.session import Session
 from kvtwist.wire.connection.direct_write import write_directly

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from kvtwist.client import Observation
-from kvtwist.proxies.redis.commands.table import Call
+from kvtwist.proxies.redis.commands.declaration import Call
 from kvtwist.proxies.redis.resp import Reply
 from kvtwist.proxies.redis.view import Unread, View
 

@@ -6,11 +6,11 @@ import hmac
 import re
 from typing import Final
 
-from kvtwist.proxies.redis.about import REDIS_VERSION
 from kvtwist.proxies.redis.commands.arguments import SYNTAX, integer
 from kvtwist.proxies.redis.commands.unsupported import unknown_subcommand
 from kvtwist.proxies.redis.config import ProxyConfig
 from kvtwist.proxies.redis.resp import OK, Error, Reply, text_of
+from kvtwist.proxies.redis.server_info import REDIS_VERSION
 
 NO_AUTH: Final = "NOAUTH Authentication required."
 

@@ -18,13 +18,13 @@ from kvtwist.core.status.metrics import Metric, counter
 from kvtwist.proxies.common.connections import Connections
 from kvtwist.proxies.common.security import ServerTls
 from kvtwist.proxies.common.service import ProxyService
-from kvtwist.proxies.redis.about import REDIS_VERSION, Stats
-from kvtwist.proxies.redis.census import Census
 from kvtwist.proxies.redis.config import ProxyConfig
 from kvtwist.proxies.redis.connection import Connection
+from kvtwist.proxies.redis.key_count import Census
 from kvtwist.proxies.redis.keyspace import Keyspace
 from kvtwist.proxies.redis.lua.process import LuaProcess
 from kvtwist.proxies.redis.lua.scripts import Scripts
+from kvtwist.proxies.redis.server_info import REDIS_VERSION, Stats
 from kvtwist.proxies.redis.session import Session, Shared
 from kvtwist.proxies.redis.store import Store
 from kvtwist.wire.rate_limited_log import RateLimitedLog

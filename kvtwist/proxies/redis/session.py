@@ -11,13 +11,13 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from kvtwist.errors import ConditionsFailed, Overloaded
-from kvtwist.proxies.redis import about
-from kvtwist.proxies.redis.census import Census
+from kvtwist.proxies.redis import server_info
 from kvtwist.proxies.redis.commands.arguments import check_arity
-from kvtwist.proxies.redis.commands.table import COMMANDS, Call, answered, bind
+from kvtwist.proxies.redis.commands.declaration import COMMANDS, Call, answered, bind
 from kvtwist.proxies.redis.commands.unsupported import Unsupported, unknown_subcommand
 from kvtwist.proxies.redis.config import ProxyConfig
 from kvtwist.proxies.redis.jobs import KEYS_MAX, Job, Replies, Watched
+from kvtwist.proxies.redis.key_count import Census
 from kvtwist.proxies.redis.keyspace import Keyspace
 from kvtwist.proxies.redis.login import NO_AUTH, Login
 from kvtwist.proxies.redis.lua.scripts import EVALS, Scripts
@@ -56,7 +56,7 @@ class Shared(NamedTuple):
     keyspace: Keyspace
     scripts: Scripts
     census: Census
-    stats: Callable[[], about.Stats]
+    stats: Callable[[], server_info.Stats]
     unsupported: Callable[[str], None]
 
 
@@ -252,12 +252,12 @@ class Session:
         return OK
 
     def command(self, *words: bytes) -> Reply:
-        return about.command(sorted([*COMMANDS, *EVALS, *_OWN]), *words)
+        return server_info.command(sorted([*COMMANDS, *EVALS, *_OWN]), *words)
 
     async def info(self, *words: bytes) -> Reply:
-        if about.is_wanted("Keyspace", words):
+        if server_info.is_wanted("Keyspace", words):
             await self.shared.census.refresh()
-        return about.info(self.shared.stats(), *words)
+        return server_info.info(self.shared.stats(), *words)
 
     async def script(self, action: bytes, *words: bytes) -> Reply:
         scripts = self.shared.scripts
@@ -293,7 +293,7 @@ _OWN: Final[dict[bytes, tuple[int, Callable[..., Any]]]] = {
     b"auth": (-2, _of_login(Login.auth)),
     b"client": (-2, _of_login(Login.client)),
     b"command": (-1, Session.command),
-    b"config": (-2, lambda session, *words: about.config(session.shared.config, *words)),
+    b"config": (-2, lambda session, *words: server_info.config(session.shared.config, *words)),
     b"dbsize": (1, _of_keyspace(Keyspace.dbsize)),
     b"discard": (1, Session.discard),
     b"exec": (1, Session.exec),

@@ -39,7 +39,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.proxies.common.reads import Reads
-from kvtwist.proxies.redis.commands.table import Call
+from kvtwist.proxies.redis.commands.declaration import Call
 from kvtwist.proxies.redis.counters import Counter, counters_of
 from kvtwist.proxies.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.proxies.redis.resp import Reply

@@ -33,6 +33,7 @@ from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged
 from kvtwist.storage import layout, logs, states
 from kvtwist.storage.answers import read_answers
+from kvtwist.storage.checksums import decode_frame
 from kvtwist.storage.directory import (
     NodeRecord,
     check_format,
@@ -41,7 +42,6 @@ from kvtwist.storage.directory import (
     read_node,
 )
 from kvtwist.storage.engine import EngineView
-from kvtwist.storage.frames import decode_frame
 from kvtwist.storage.layout import DATA_PREFIX_BYTES, data_version_of, group_of
 from kvtwist.storage.records import read_record
 from kvtwist.storage.revocations import RevocationFile

@@ -1,7 +1,7 @@
 """The page that shows a cluster: one HTML file, with its style and scripts inside.
 
-The page shows the messages of `kvtwist.core.status.view`. It gets them from ``events``, or it
-contains them: then it is a recording, and needs no server.
+The page shows the messages of `kvtwist.core.status.dashboard_messages`. It gets them from
+``events``, or it contains them: then it is a recording, and needs no server.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from kvtwist.core.status.load import Load
+from kvtwist.core.status.busiest import Load
 from kvtwist.wire.amp.codec import Values
 
 KEY_BYTES_MAX: Final = 128

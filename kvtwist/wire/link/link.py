@@ -45,7 +45,7 @@ from kvtwist.wire.handshake import (
     upgrade_refusal,
 )
 from kvtwist.wire.link.intervals import DEFAULT_TIMES, LinkTimes
-from kvtwist.wire.link.ping_schedule import RegularPings
+from kvtwist.wire.link.keepalive import RegularPings
 from kvtwist.wire.link.redialer import Redialer
 from kvtwist.wire.link.second_connection import SecondConnection
 from kvtwist.wire.link.secure_endpoint import SecureEndpoint

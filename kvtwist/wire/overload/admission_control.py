@@ -1,7 +1,8 @@
 """Limits the work that a node begins for all its clients together.
 
 A commit needs several reactor iterations. So the node admits only as many requests in an iteration
-as keep that short (`kvtwist.wire.overload.budget`), and only as many bytes as it can replicate.
+as keep that short (`kvtwist.wire.overload.work_budget`), and only as many bytes as it can
+replicate.
 
 1. Requests beyond the budget wait. Each connection keeps its order, and the one that has had the
    least goes first. So a client with few requests hardly waits, even if its timeout is short.
@@ -23,13 +24,13 @@ from typing import Any, Final, NamedTuple
 from kvtwist.core.events import CPU
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.overload.budget import (
+from kvtwist.wire.overload.byte_budget import ITERATION_BYTES, ByteBudget
+from kvtwist.wire.overload.run_queue import RunQueue
+from kvtwist.wire.overload.work_budget import (
     ITERATION_SECONDS,
     ITERATION_SECONDS_MIN,
     Budget,
 )
-from kvtwist.wire.overload.byte_budget import ITERATION_BYTES, ByteBudget
-from kvtwist.wire.overload.run_queue import RunQueue
 from kvtwist.wire.request_kinds import (
     BYTES_PER_WEIGHT,
     JOB_WEIGHT,

@@ -9,5 +9,5 @@ The end of the pipe makes `kvtwist.workers.job_guard` kill the child and all its
 deliberate kill and the death of the worker take the same path.
 
 `parent` is the worker's side. `child` runs the handlers, whose jobs forward their calls through
-`remote`, so each job has one state machine, in the worker.
+`remote_attempt`, so each job has one state machine, in the worker.
 """

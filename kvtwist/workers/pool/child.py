@@ -23,13 +23,13 @@ from kvtwist.blocking.work import outcome_of
 from kvtwist.client.log import write_record
 from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.model.failures import error_text
-from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working import timeout_stacks
 from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, LockLost
 from kvtwist.workers import command_line
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.leftovers import Leftovers
-from kvtwist.workers.pool.remote import RemoteAttempt, WorkerConnection
+from kvtwist.workers.pool.remote_attempt import RemoteAttempt, WorkerConnection
 
 
 class _PlainJob(blocking.Job):
@@ -152,7 +152,7 @@ class Child:
                     f"attempt {attempt.metadata.attempt},"
                 )
                 if self._worker.is_killed:
-                    stack = stacks.of_error(error.__cause__ or error)
+                    stack = timeout_stacks.of_error(error.__cause__ or error)
                     self._worker.send("stack", [each for each in stack if each[0] != __file__])
                     write_record(f"{subject} has ended with {printable(error_text(error))}", None)
                     return

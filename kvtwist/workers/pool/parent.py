@@ -22,10 +22,10 @@ from kvtwist import __version__
 from kvtwist.client.queues.claiming.attempt import Attempt, wait_at_most
 from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.source import Source
-from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working import timeout_stacks
+from kvtwist.client.queues.working.context_copies import ReportShared, SharingWarning
 from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.pools import Slot, SlotFailed
-from kvtwist.client.queues.working.sharing import ReportShared, SharingWarning
 from kvtwist.errors import LockLost
 from kvtwist.runtime.waiting import shielded
 from kvtwist.workers import command_line, job_guard
@@ -202,7 +202,7 @@ class _Child(asyncio.Protocol):
         self._calls: dict[int, tuple[str, Deferred[Any]]] = {}
         self._transport: Any = None
         self._exit_timer: asyncio.TimerHandle | None = None
-        self._stack: stacks.Stack = []
+        self._stack: timeout_stacks.Stack = []
         self._mark = token_hex(16)
         self._launch(pool.term_seconds)
 
@@ -225,8 +225,8 @@ class _Child(asyncio.Protocol):
         self._transport.write(encode("job", *job, *lease, attempt.span and attempt.span.context))
         return Running(self._result, self.kill, stack=self._stack_at_kill, is_child=True)
 
-    def _stack_at_kill(self) -> stacks.Stack:
-        return self._stack or stacks.of_dump(self._orders.dump)
+    def _stack_at_kill(self) -> timeout_stacks.Stack:
+        return self._stack or timeout_stacks.of_dump(self._orders.dump)
 
     def kill(self) -> None:
         self.is_usable = False

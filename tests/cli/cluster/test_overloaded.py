@@ -1,11 +1,11 @@
 """Status and the dashboard name the nodes that refuse requests for lack of CPU time."""
 
-from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.cluster.status import _missing
 from kvtwist.cli.exit_codes import EXIT_UNAVAILABLE
 from kvtwist.cli.run import exit_code_of
+from kvtwist.core.status.dashboard_messages import view_of
 from kvtwist.core.status.status import status_object
-from kvtwist.core.status.view import view_of
 from kvtwist.errors import NotDone
 from kvtwist.proxies.http.consul.replies import of_error
 from kvtwist.wire.overload.admission_control import AdmissionControl

@@ -12,8 +12,8 @@ from kvtwist.cli.show import Printer
 from kvtwist.client import Get, Put
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Forbidden, MalformedRequest, Overloaded
+from kvtwist.node.monitoring.load_shares import of_request, prefix_of
 from kvtwist.node.monitoring.sampler import SAMPLES_MAX
-from kvtwist.node.monitoring.shares import of_request, prefix_of
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.load_codec import read_sample
 from kvtwist.wire.handshake import Handshake

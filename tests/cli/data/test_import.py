@@ -18,9 +18,9 @@ from kvtwist.cli.data.importing import staging
 from kvtwist.cli.data.importing.document import Document
 from kvtwist.cli.data.importing.records import read_records
 from kvtwist.cli.data.importing.transfer import Transfer
+from kvtwist.cli.input_lines import LINE_BYTES_MAX
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
-from kvtwist.cli.source import LINE_BYTES_MAX
 from kvtwist.client import Client
 from kvtwist.errors import ConfigurationError, Forbidden, ManyFailed, VersionMismatch
 from kvtwist.node.limits import Limits

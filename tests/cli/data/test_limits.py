@@ -7,7 +7,7 @@ from unittest import mock
 
 from kvtwist.cli.data import batch
 from kvtwist.cli.group import Invocation
-from kvtwist.cli.source import Source
+from kvtwist.cli.input_lines import Source
 from kvtwist.core.state.steps import BYTES_MAX, PARTS_MAX
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from tests.cli.test_main import CommandLineTestCase

@@ -15,9 +15,9 @@ from twisted import internet
 from twisted.internet import threads
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.cli.data import job
-from kvtwist.cli.data.job import Ending
+from kvtwist.cli.data import process_tree
 from kvtwist.cli.data.lock import lock
+from kvtwist.cli.data.process_tree import Ending
 from kvtwist.cli.data.register import register
 from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError, KvtwistError, LockLost, LockTaken
@@ -56,7 +56,7 @@ class LockTests(JobCase):
         """If Ctrl-C or SIGTERM ends the command, it also ends ``kvcli``, and a loop of the
         shell."""
         ends: list[int] = []
-        self.patch(job, "end_by", ends.append)
+        self.patch(process_tree, "end_by", ends.append)
         self.run_shell("kill -TERM $$")
         self.assertEqual(ends, [15])
         self.assertIsNone(self.result_of(self.client.get("job")))

@@ -11,7 +11,7 @@ from twisted.internet.defer import fail
 from kvtwist.cli.data import batch
 from kvtwist.cli.data.command import read_stdin
 from kvtwist.cli.data.register import register
-from kvtwist.cli.source import Source
+from kvtwist.cli.input_lines import Source
 from kvtwist.client import Increment, Put
 from kvtwist.client.kv import ranges
 from kvtwist.errors import ConfigurationError, Unavailable

@@ -29,8 +29,8 @@ from kvtwist.node.partitions import reader
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.backup_server import PIN_IDLE_SECONDS_MAX, BackupServer
+from kvtwist.node.transactions.backup_pauses import PAUSE_SECONDS_MAX
 from kvtwist.node.transactions.coordinator import Coordinator
-from kvtwist.node.transactions.pauses import PAUSE_SECONDS_MAX
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage.backup import BackupReader, BackupWriter
 from kvtwist.wire import commands

@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.files import check
 from kvtwist.cli.progress import LINE_COLUMNS, ProgressLine
+from kvtwist.storage.checksums import encode_frame
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import RECORD, STORE, data_range
 from kvtwist.storage.offline.check import PROBLEMS_MAX, WATCH_KEYS
 from kvtwist.storage.rocks import RocksEngine

@@ -21,9 +21,9 @@ from kvtwist.core.state.operations import Increment, Put, encode_operation
 from kvtwist.core.state.records import EXISTS
 from kvtwist.errors import ConfigurationError
 from kvtwist.storage import layout, logs
+from kvtwist.storage.checksums import decode_frame, encode_frame
 from kvtwist.storage.directory import put_format, read_node
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.offline import migrate
 from kvtwist.storage.opening import open_storage
 from kvtwist.storage.rocks import RocksEngine

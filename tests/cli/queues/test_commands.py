@@ -12,7 +12,7 @@ from kvtwist.cli.queues import commands
 from kvtwist.cli.shell import completions
 from kvtwist.client.kv.kv import KV
 from kvtwist.client.queues import inspection
-from kvtwist.client.queues.managing import repair
+from kvtwist.client.queues.managing import retry_and_cancel
 from kvtwist.client.queues.model.layout import Layout, stored
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import TooLarge, Unavailable
@@ -148,7 +148,7 @@ class CommandTests(QueueCommandCase):
     def test_cancel_dead_letters_spares_retried_jobs(self):
         for job_id in ("old", "dies again", "retried"):
             self.dead_letter(job_id)
-        value_sizes = repair._value_sizes
+        value_sizes = retry_and_cancel._value_sizes
 
         async def after_the_listing(*arguments):
             await self.jobs.retry("dies again")
@@ -157,7 +157,7 @@ class CommandTests(QueueCommandCase):
             await self.jobs.retry("retried")
             return await value_sizes(*arguments)
 
-        self.patch(repair, "_value_sizes", after_the_listing)
+        self.patch(retry_and_cancel, "_value_sizes", after_the_listing)
         self.assertEqual(
             self.objects("cancel", "q", "--all", "--yes", "--state=dead")[0]["cancelled"], 1
         )
@@ -193,7 +193,7 @@ class CommandTests(QueueCommandCase):
             return batch(kv, *deletes, **options)
 
         self.patch(KV, "batch", batch_or_fail)
-        self.patch(repair, "CANCELS_AT_ONCE", 3)
+        self.patch(retry_and_cancel, "CANCELS_AT_ONCE", 3)
         self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all", "--yes")
         self.refuses(3, "no leader", "cancel", "q", "--all", "--yes")
 
@@ -217,7 +217,7 @@ class CommandTests(QueueCommandCase):
     def test_cancel_all_whose_unanswered_attempt_was_applied(self):
         self.fill()
         self.refuse_late(is_applied=True)
-        self.patch(repair, "CANCELS_AT_ONCE", 3)
+        self.patch(retry_and_cancel, "CANCELS_AT_ONCE", 3)
         code, out, err = self.kvcli("cancel", "q", "--all", "--yes")
         self.assertEqual((code, out, self.result(self.jobs.list())), (0, "1 job cancelled\n", []))
         self.assertIn("warning: the count may be too low", err)
@@ -232,8 +232,8 @@ class CommandTests(QueueCommandCase):
         self.fill()
         terminal = Terminal()
         self.patch(commands, "ProgressLine", lambda _: ProgressLine(terminal))
-        self.patch(repair, "REPORT_JOBS", 3)
-        self.patch(repair, "CANCELS_AT_ONCE", 2)
+        self.patch(retry_and_cancel, "REPORT_JOBS", 3)
+        self.patch(retry_and_cancel, "CANCELS_AT_ONCE", 2)
         self.assertEqual(self.kvcli("cancel", "q", "--all", "--yes"), (0, "4 jobs cancelled\n", ""))
         self.assertRegex(
             terminal.getvalue(),
@@ -266,9 +266,9 @@ class CommandTests(QueueCommandCase):
 
         self.dead_letter("a")
         self.dead_letter("b")
-        moves, move = [], repair._move
-        self.patch(repair, "AT_ONCE", 1)
-        self.patch(repair, "_move", move_once)
+        moves, move = [], retry_and_cancel._move
+        self.patch(retry_and_cancel, "AT_ONCE", 1)
+        self.patch(retry_and_cancel, "_move", move_once)
         self.refuses(5, "were retried, and others may remain: no leader", "retry", "q", "--all")
         self.refuses(3, "no leader", "retry", "q", "--all")
 

@@ -13,12 +13,12 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cluster.asking import survey_of
+from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.files.backup import backup
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer
 from kvtwist.client import Client
-from kvtwist.client.sending.maps import Maps
+from kvtwist.client.sending.map_cache import Maps
 from kvtwist.core.address import Address
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import Forbidden, NotDone, Refused

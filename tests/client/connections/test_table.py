@@ -19,7 +19,7 @@ from kvtwist.client.queues.queue import Queue
 from kvtwist.client.recipe_methods import Recipes
 from kvtwist.client.recipes.acquisition import Acquisition
 from kvtwist.client.recipes.elections import Election, Leader
-from kvtwist.client.recipes.held import HeldLock
+from kvtwist.client.recipes.held_lock import HeldLock
 from kvtwist.client.recipes.leases import Lease
 from kvtwist.client.recipes.locks import Lock
 from kvtwist.client.recipes.registrations import Registration

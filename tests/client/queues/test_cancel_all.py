@@ -5,7 +5,7 @@ from functools import partial
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 
 from kvtwist.client.kv.kv import KV
-from kvtwist.client.queues.managing import repair
+from kvtwist.client.queues.managing import retry_and_cancel
 from kvtwist.client.queues.queue import cancel_all
 from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable
 from tests.client.queues.case import QueueCase
@@ -55,7 +55,7 @@ class CancelAllTests(QueueCase):
     @simulated
     async def test_large_values_make_small_batches(self):
         jobs = self.kv.with_prefix("app:").queue("q")
-        self.patch(repair, "BATCH_BYTES", 1000)
+        self.patch(retry_and_cancel, "BATCH_BYTES", 1000)
         for size in (1000, 600, 600, 1, 1, 1):
             await jobs.put("v" * size)
         batches = self.calls("batch")
@@ -109,7 +109,7 @@ class CancelAllTests(QueueCase):
             await theirs.retry(delayed)
 
         self.before_first_write(work)
-        searched = self.spied(repair, "cancel")
+        searched = self.spied(retry_and_cancel, "cancel")
         self.assertEqual((await cancel_all(jobs), await self.unmarked()), (40, {}))
         self.assertEqual(sorted(each.decode() for _, each in searched), [ids[1], delayed])
 

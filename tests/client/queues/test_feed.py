@@ -7,7 +7,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client import Client
 from kvtwist.client.kv.kv import KV
-from kvtwist.client.queues.managing.repair import purge
+from kvtwist.client.queues.managing.retry_and_cancel import purge
 from kvtwist.client.queues.working.feed import Feed, Supply, unisolated
 from kvtwist.errors import Forbidden
 from tests.client.queues.case import QueueCase

@@ -14,7 +14,7 @@ from types import MappingProxyType, SimpleNamespace
 from twisted.trial.unittest import SynchronousTestCase
 from werkzeug.local import LocalProxy, LocalStack
 
-from kvtwist.client.queues.working.sharing import SharingWarning, copy_values
+from kvtwist.client.queues.working.context_copies import SharingWarning, copy_values
 
 Frozen = make_dataclass("Frozen", ["field"], frozen=True)
 

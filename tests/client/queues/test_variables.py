@@ -8,8 +8,8 @@ from contextvars import Context, ContextVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.queues.working import sharing
-from kvtwist.client.queues.working import variables as module
+from kvtwist.client.queues.working import context_copies
+from kvtwist.client.queues.working import context_variables as module
 
 
 class ImportTests(SynchronousTestCase):
@@ -63,8 +63,10 @@ class InspectionTests(SynchronousTestCase):
         self.reports, self.inspections = [], []
         self.copied, self.imports = ContextVar("copied"), Context()
         self.imports.run(self.copied.set, deque([0]))
-        real = sharing._has_mutable
-        self.patch(sharing, "_has_mutable", lambda it: self.inspections.append(it) or real(it))
+        real = context_copies._has_mutable
+        self.patch(
+            context_copies, "_has_mutable", lambda it: self.inspections.append(it) or real(it)
+        )
 
     def made(self, kind, **options):
         return self.imports.run(kind, keeps=False, report=self.reports.append, **options)

@@ -4,7 +4,7 @@ from kvtwist.client import Get, Put
 from kvtwist.errors import NotDone, OutcomeUnknown
 from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.wire import commands
-from kvtwist.wire.overload import budget
+from kvtwist.wire.overload import work_budget
 from kvtwist.wire.overload.admission_control import AdmissionControl
 from tests.cluster import MemoryCluster, ip_of
 from tests.durable import DurableCase
@@ -292,7 +292,7 @@ class PipelineTests(DurableCase):
     """A program without retries, at a node whose budget is small."""
 
     def setUp(self):
-        self.patch(budget, "BUDGET_MAX", 64.0)
+        self.patch(work_budget, "BUDGET_MAX", 64.0)
         self.cluster = MemoryCluster(1)
         self.cluster.found()
         self.client = self.cluster.client()

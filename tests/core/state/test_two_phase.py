@@ -25,7 +25,6 @@ from kvtwist.core.state.commands import NO_SESSION, Expire, VersionCondition, de
 from kvtwist.core.state.fields import MalformedBytes
 from kvtwist.core.state.operations import Delete, Get, Increment, Put, Touch
 from kvtwist.core.state.outcomes import Changed, Counted, Found, FoundTooMuch, Mismatch
-from kvtwist.core.state.plan import join, split
 from kvtwist.core.state.records import ABSENT, EXISTS, KEEP_TTL, UNASSIGNED
 from kvtwist.core.state.steps import (
     ABORT,
@@ -38,6 +37,7 @@ from kvtwist.core.state.steps import (
     Prepare,
     Resolve,
 )
+from kvtwist.core.state.transaction_plan import join, split
 from tests.core.state.machines import GENERATION, new
 
 DONE = Written((Changed(UNASSIGNED),))

@@ -19,7 +19,7 @@ from kvtwist.core.status.health import (
     judge,
     judge_in_memory,
 )
-from kvtwist.core.status.notes import salvage_notes
+from kvtwist.core.status.member_notes import salvage_notes
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.core.status.summary import UP, summarize
 

@@ -13,7 +13,7 @@ from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, FLOOR_VERSION,
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state import commands, joint, operations, steps
-from kvtwist.core.state.plan import join
+from kvtwist.core.state.transaction_plan import join
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError, Refused, Unavailable
 from kvtwist.node.membership import handshakes, versions

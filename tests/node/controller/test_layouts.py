@@ -37,8 +37,8 @@ from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupReader
+from kvtwist.storage.checksums import encode_frame
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import (
     BASE,
     ENTRY,

@@ -12,8 +12,8 @@ from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.serving.lock_queue import LockQueue
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.transactions import participant
-from kvtwist.node.transactions.ages import Ages
 from kvtwist.node.transactions.gate import PLACES, Gate, Ticket
+from kvtwist.node.transactions.hybrid_clock import Ages
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 

@@ -2,7 +2,7 @@
 
 from unittest import mock
 
-from kvtwist.proxies.redis import census
+from kvtwist.proxies.redis import key_count
 from tests.proxies.redis.simulated import ProxyTestCase
 
 
@@ -20,7 +20,7 @@ class OperationTests(ProxyTestCase):
         )
 
     def test_the_count_is_bounded_and_shared(self):
-        self.patch(census, "KEYS_MAX", 2)
+        self.patch(key_count, "KEYS_MAX", 2)
         self.ask("MSET a 1 b 1 c 1")
         client = self.proxy._client
         with mock.patch.object(client, "scan", wraps=client.scan) as scan:

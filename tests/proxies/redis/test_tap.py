@@ -10,7 +10,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import ConfigurationError
-from kvtwist.proxies.redis.commands.table import COMMANDS
+from kvtwist.proxies.redis.commands.declaration import COMMANDS
 from kvtwist.proxies.redis.config import check_lua
 from kvtwist.proxies.redis.lua.scripts import EVALS
 from kvtwist.proxies.redis.session import _OWN

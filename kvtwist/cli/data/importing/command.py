@@ -13,7 +13,7 @@ from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.data.command import binary_stdin
 from kvtwist.cli.data.many_keys import meta_prefix_option
 from kvtwist.cli.group import FILE_NAME, DataCommand, Invocation, cli, json_too
-from kvtwist.cli.source import line_limit_option
+from kvtwist.cli.input_lines import line_limit_option
 from kvtwist.errors import ConfigurationError
 
 

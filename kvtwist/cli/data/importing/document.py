@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from functools import lru_cache
 from typing import Any, BinaryIO, Final
 
-from kvtwist.cli.source import LINE_BYTES_MAX, Source, bad_input
+from kvtwist.cli.input_lines import LINE_BYTES_MAX, Source, bad_input
 from kvtwist.errors import ConfigurationError
 
 HEAD_LETTERS: Final = 1 << 16

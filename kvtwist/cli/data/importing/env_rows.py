@@ -9,7 +9,7 @@ from pathlib import PurePath
 from typing import Final
 
 from kvtwist.cli.data.importing.document import BOM, Document, Row
-from kvtwist.cli.source import bad_input
+from kvtwist.cli.input_lines import bad_input
 from kvtwist.errors import ConfigurationError
 
 DOTENV_VERSION_MIN: Final = "1.2.4"

@@ -22,7 +22,7 @@ from kvtwist.cli.data.importing.document import (
     plain_name,
     roles,
 )
-from kvtwist.cli.source import bad_input
+from kvtwist.cli.input_lines import bad_input
 from kvtwist.errors import ConfigurationError
 
 _DECODER: Final = json.JSONDecoder(

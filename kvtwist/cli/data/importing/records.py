@@ -11,8 +11,8 @@ from kvtwist.cli.data.importing.document import HEAD_LETTERS, Document, Row, fil
 from kvtwist.cli.data.importing.env_rows import ASSIGNMENT, OTHER_FORMATS, env_rows, is_named_env
 from kvtwist.cli.data.importing.json_rows import json_rows, json_text
 from kvtwist.cli.data.importing.table_rows import find_layout, table_rows
+from kvtwist.cli.input_lines import bad_input
 from kvtwist.cli.quantities import ttl_seconds
-from kvtwist.cli.source import bad_input
 from kvtwist.core.text import excerpt
 
 _JSON_START: Final = re.compile(r'(?:\s*+(?://|/\*|#).*+)*+\s*+[\[{]\s*(["{}\[\]/#]|$)')

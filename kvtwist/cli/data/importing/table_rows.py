@@ -19,7 +19,7 @@ from kvtwist.cli.data.importing.document import (
     roles,
 )
 from kvtwist.cli.data.importing.env_rows import ASSIGNMENT
-from kvtwist.cli.source import bad_input
+from kvtwist.cli.input_lines import bad_input
 
 TITLE_LINES_MAX: Final = 20
 """The header is looked for in so many lines that are not blank."""

@@ -35,7 +35,7 @@ Records: TypeAlias = dict[bytes, Record | None]
 Changes: TypeAlias = dict[bytes, bytes | None]
 Guard: TypeAlias = Callable[[Callable[[Condition], Deferred[Any]]], Deferred[Any]]
 """Calls its argument with the current fence of a lock:
-`kvtwist.client.recipes.held.HeldLock.guard`."""
+`kvtwist.client.recipes.held_lock.HeldLock.guard`."""
 
 
 @dataclass(frozen=True, slots=True)

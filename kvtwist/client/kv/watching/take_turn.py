@@ -1,4 +1,4 @@
-"""One long poll for clients that share the work under a prefix (`kvtwist.core.line`)."""
+"""One long poll for clients that share the work under a prefix (`kvtwist.core.waiting_line`)."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final, Self, TypeAlias
 
 from kvtwist.client.kv.cursor import Position
-from kvtwist.client.kv.dropped import close_watch_when_dropped
+from kvtwist.client.kv.unclosed import close_watch_when_dropped
 from kvtwist.client.kv.view import View
 from kvtwist.client.kv.watching.watch_backlog import Backlog
 from kvtwist.client.kv.watching.watch_polls import KINDS, Polls

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.kv.kv import KV
 from kvtwist.client.operations import Put
 from kvtwist.client.queues.claiming.claims import Claim
-from kvtwist.client.queues.claiming.isolation import running_jobs
+from kvtwist.client.queues.claiming.crash_isolation import running_jobs
 from kvtwist.client.queues.claiming.job_writes import JobWrites, Removal
 from kvtwist.client.queues.claiming.progress import PROGRESS_PAUSE_SECONDS, ProgressWriter
 from kvtwist.client.queues.model.failures import (

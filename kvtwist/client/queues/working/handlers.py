@@ -16,7 +16,7 @@ from kvtwist.client.queues.claiming.attempt import Attempt
 from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.model.failures import as_failure
 from kvtwist.client.queues.model.lifecycle import Event, child_crash_event
-from kvtwist.client.queues.working import stacks
+from kvtwist.client.queues.working import timeout_stacks
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
 """A time limit that has not ended its handler is raised again so often."""
@@ -33,7 +33,7 @@ class Running(NamedTuple):
     result: Deferred[Any]
     interrupt: Callable[[], object]
     is_thread: bool = False
-    stack: Callable[[], stacks.Stack] = list
+    stack: Callable[[], timeout_stacks.Stack] = list
     is_child: bool = False
 
 
@@ -119,13 +119,13 @@ def twisted_start(
     handle: Callable[[Job], object], job: Job, context: Context | None = None
 ) -> Running:
     """Call *handle* in *context*, or else in the worker's own."""
-    stack: stacks.Stack = []
+    stack: timeout_stacks.Stack = []
 
     def call() -> Deferred[Any]:
         return maybeDeferred(handle, job)
 
     def failed(failure: Any) -> Any:
-        stack.extend(stacks.of_error(failure.value))
+        stack.extend(timeout_stacks.of_error(failure.value))
         return failure
 
     result = call() if context is None else context.run(call)

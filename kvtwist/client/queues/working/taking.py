@@ -12,7 +12,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from kvtwist.client.operations import Condition
 from kvtwist.client.queues.claiming.attempt import STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.client.queues.claiming.claim_request import ClaimRequest
-from kvtwist.client.queues.claiming.isolation import running_jobs
+from kvtwist.client.queues.claiming.crash_isolation import running_jobs
 from kvtwist.client.queues.finding.finder import PATIENT_SECONDS, Where
 from kvtwist.client.queues.jobs import Job
 from kvtwist.client.queues.model.failures import is_exit

@@ -22,8 +22,8 @@ from kvtwist.client.queues.source import Source
 from kvtwist.client.queues.working.activity import Activity
 from kvtwist.client.queues.working.handlers import WORKER_STOPS, Ending, Start, supervise
 from kvtwist.client.queues.working.pools import LocalPool, Pool, Slot, SlotFailed
-from kvtwist.client.queues.working.stacks import as_cause
 from kvtwist.client.queues.working.taking import next_job, next_job_after
+from kvtwist.client.queues.working.timeout_stacks import as_cause
 from kvtwist.client.recipes.arguments import checked_count, checked_lease
 from kvtwist.client.recipes.outages import (
     OUTAGES,

@@ -93,7 +93,7 @@ class Compaction:
 
     :ivar catching_up: the followers that have not caught up since a snapshot for them began.
     :ivar is_long: whether the last cut has left more than the limit.
-    :ivar is_disk_low: see `kvtwist.storage.space`.
+    :ivar is_disk_low: see `kvtwist.storage.disk_reserve`.
     :ivar paused_followers: followers that answer, but must not get the entries that they lack.
     """
 

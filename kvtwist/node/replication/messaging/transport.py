@@ -42,7 +42,7 @@ from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.replication.messaging.bulk_link import HUGE_BYTES, BulkLinkQueue, is_large
-from kvtwist.node.replication.messaging.grace import Grace
+from kvtwist.node.replication.messaging.heartbeat_grace import Grace
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -99,7 +99,7 @@ class RaftTransport:
     :ivar on_free_space: called with the name and both amounts of free space of a member, at each of
         its node heartbeats.
     :ivar on_excused: called at each tick with the name of a member that counts as heard
-        (`kvtwist.node.replication.messaging.grace`).
+        (`kvtwist.node.replication.messaging.heartbeat_grace`).
     :ivar has_unsent: whether messages wait for `flush`.
     :ivar has_tried_all: whether this node has tried to reach each member since its start.
     :ivar dropped_message_count: messages for a replica that is not here, or from one that the

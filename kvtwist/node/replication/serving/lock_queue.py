@@ -29,7 +29,7 @@ class QueueEntry:
     """The wish for some keys of a partition, all at once.
 
     :param keys: each with whether it is wanted exclusively.
-    :param age: from `kvtwist.node.transactions.ages`. Lower is older.
+    :param age: from `kvtwist.node.transactions.hybrid_clock`. Lower is older.
     :param id: for the errors of those who wait for it.
     :param resume: called once, unless it is released first: with ``None`` at its turn, or with the
         error that ends its wait.

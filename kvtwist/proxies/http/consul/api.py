@@ -21,15 +21,15 @@ from kvtwist.client import Client
 from kvtwist.core.text import excerpt
 from kvtwist.errors import Forbidden, KvtwistError, OutcomeUnknown, Refused, TooLarge
 from kvtwist.proxies.http.consul import agent, parsing, paths, replies
-from kvtwist.proxies.http.consul.alarms import Subject
+from kvtwist.proxies.http.consul.get_requests import Queries, Query
 from kvtwist.proxies.http.consul.layout import KEY_BYTES_MAX, entry_of
+from kvtwist.proxies.http.consul.orphan_cleanup import sweep
 from kvtwist.proxies.http.consul.parsing import Rejected, number, session_name
-from kvtwist.proxies.http.consul.queries import Queries, Query
+from kvtwist.proxies.http.consul.query_wakeups import Subject
 from kvtwist.proxies.http.consul.replies import Form
 from kvtwist.proxies.http.consul.sessions import Sessions
 from kvtwist.proxies.http.consul.settings import Settings
 from kvtwist.proxies.http.consul.store import Store
-from kvtwist.proxies.http.consul.sweeper import sweep
 from kvtwist.proxies.http.consul.verbs import ON_TREES, WRITING, Operation
 from kvtwist.proxies.http.consul.writes import Writes
 from kvtwist.proxies.http.messages import Request, Response

@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.errors import TooLarge
-from kvtwist.proxies.http.consul.groups import Groups
 from kvtwist.proxies.http.consul.listings import Entries, Listed, Listing, Names
 from kvtwist.proxies.http.consul.replies import Form
+from kvtwist.proxies.http.consul.shared_reads import Groups
 from kvtwist.proxies.http.consul.store import Store
 
 SMALL_BYTES_MAX: Final = 1 << 20

@@ -7,7 +7,7 @@ from base64 import b64encode
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
-from kvtwist.core.advice import explain
+from kvtwist.core.error_text import explain
 from kvtwist.errors import (
     DifferentTags,
     Forbidden,

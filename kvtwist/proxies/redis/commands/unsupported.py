@@ -38,8 +38,8 @@ _NAMES: Final = frozenset(
     CONFIG|RESETSTAT CONFIG|REWRITE CONFIG|SET SCRIPT|DEBUG SCRIPT|KILL
     """.split()
 )
-"""Redis' commands without those of `kvtwist.proxies.redis.commands.table`, which run anywhere, and
-the missing subcommands."""
+"""Redis' commands without those of `kvtwist.proxies.redis.commands.declaration`, which run
+anywhere, and the missing subcommands."""
 _NAME_BYTES_MAX: Final = 64
 
 

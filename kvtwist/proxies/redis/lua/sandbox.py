@@ -15,7 +15,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
 
 from kvtwist.errors import TooLarge
 from kvtwist.proxies.redis.commands.arguments import INT64_MAX, INT64_MIN, Databases
-from kvtwist.proxies.redis.commands.table import COMMANDS, bind
+from kvtwist.proxies.redis.commands.declaration import COMMANDS, bind
 from kvtwist.proxies.redis.commands.unsupported import Unsupported
 from kvtwist.proxies.redis.lua import cjson
 from kvtwist.proxies.redis.lua.messages import (

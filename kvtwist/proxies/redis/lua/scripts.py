@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.core.text import printable
 from kvtwist.proxies.redis.commands.arguments import integer
-from kvtwist.proxies.redis.commands.table import Call, answered
+from kvtwist.proxies.redis.commands.declaration import Call, answered
 from kvtwist.proxies.redis.lua.messages import COMPILE, RUN, RUN_READ_ONLY, Outcome, Slot, Task
 from kvtwist.proxies.redis.resp import Encoded, Error, Reply, Request
 from kvtwist.proxies.redis.view import View
@@ -61,7 +61,7 @@ class Scripts:
         return Call(lambda _: self._outcome(Task(COMPILE, source)).addCallback(compiled))
 
     def bind(self, request: Request, here: bytes, protocol: int) -> Call:
-        """One of `EVALS`, as `kvtwist.proxies.redis.commands.table.bind` does for other
+        """One of `EVALS`, as `kvtwist.proxies.redis.commands.declaration.bind` does for other
         commands."""
         name, source, count, *rest = request
         name = name.lower()

@@ -22,9 +22,9 @@ from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, StoreLocked
 from kvtwist.storage import layout, logs
 from kvtwist.storage.backup import BackupHeader, BackupWriter
+from kvtwist.storage.checksums import decode_frame
 from kvtwist.storage.directory import NODE_MARK, OLD_MARKS, watermark_of
 from kvtwist.storage.engine import Engine
-from kvtwist.storage.frames import decode_frame
 from kvtwist.storage.offline.legacy.replay import Replay
 from kvtwist.storage.watermarks import Watermark, groups_behind
 

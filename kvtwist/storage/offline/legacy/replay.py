@@ -23,8 +23,8 @@ from kvtwist.core.state.records import EXISTS, RecordTuple
 from kvtwist.core.state.steps import Part
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import layout
+from kvtwist.storage.checksums import decode_frame
 from kvtwist.storage.engine import Engine
-from kvtwist.storage.frames import decode_frame
 from kvtwist.storage.offline.legacy.records import (
     KEYSPACE,
     Records,

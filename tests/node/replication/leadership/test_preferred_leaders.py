@@ -10,7 +10,7 @@ from kvtwist.core.cluster.cluster_version import Support
 from kvtwist.core.controller.members import prefer_leaders
 from kvtwist.core.controller.succession import Facts
 from kvtwist.core.status.health import Verdict
-from kvtwist.core.status.notes import notes
+from kvtwist.core.status.member_notes import notes
 from kvtwist.errors import Refused
 from kvtwist.node.controller.reconfiguration import Reconfiguration
 from tests.cluster import ip_of

@@ -20,8 +20,8 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from kvtwist.client.connections.cluster_choice import ClusterChoice
+from kvtwist.client.connections.distance import transit_seconds
 from kvtwist.client.connections.links import Links, log_if_bug
-from kvtwist.client.connections.transit import transit_seconds
 from kvtwist.client.sending.retries import attempt_seconds, pause_seconds
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import KvtwistError, NoAnswer, NotSent, OutcomeUnknown, Refused

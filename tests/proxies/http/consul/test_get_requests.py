@@ -7,7 +7,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull, Forbidden
-from kvtwist.proxies.http.consul import alarms, writes
+from kvtwist.proxies.http.consul import query_wakeups, writes
 from kvtwist.proxies.http.consul.indexes import UNKNOWN_INDEX
 from kvtwist.testing.network import NetworkQuality
 from tests.client.recipes.case import simulated
@@ -49,7 +49,7 @@ class QueryTests(ProxyCase):
 
     @simulated
     async def test_a_change_before_the_watch_has_begun(self):
-        self.before_next(alarms.Alarms, "_watch", lambda: self.sleep(1))
+        self.before_next(query_wakeups.Alarms, "_watch", lambda: self.sleep(1))
         waiting = self.a.get("k?index=1")
         await self.sleep(0.5)
         await self.b.put("k")
@@ -58,7 +58,7 @@ class QueryTests(ProxyCase):
 
     @simulated
     async def test_idle_queries_share_watches_and_read_nothing(self):
-        self.patch(alarms, "WATCHES_MAX", 2)
+        self.patch(query_wakeups, "WATCHES_MAX", 2)
         keys, watches = [f"{n // 5}/{n}" for n in range(40)], self.calls("watch")
         waiting = [self.a.get(f"{key}?index=1") for key in keys]
         await self.sleep(1)
@@ -66,7 +66,7 @@ class QueryTests(ProxyCase):
         await self.sleep(65)
         self.assertEqual((reads, len(watches)), ([], 5))
         await self.other.put_many(dict.fromkeys(keys, ""))
-        await self.sleep(alarms.LINGER_SECONDS + 1)
+        await self.sleep(query_wakeups.LINGER_SECONDS + 1)
         self.assertEqual({self.successResultOf(each).status for each in waiting}, {200})
         self.assertEqual(self.a.api._queries._alarms._feeds, {})
 

@@ -2,8 +2,8 @@ from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.line import LONG_PATIENCE_SECONDS, PATIENCE_SECONDS, Line
 from kvtwist.core.state.changes import EXAMINED_MAX, PUT
+from kvtwist.core.waiting_line import LONG_PATIENCE_SECONDS, PATIENCE_SECONDS, Line
 
 
 def puts(*revisions):

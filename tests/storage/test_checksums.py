@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import StoreDamaged
-from kvtwist.storage.frames import decode_frame, encode_frame
+from kvtwist.storage.checksums import decode_frame, encode_frame
 
 
 class FrameTests(SynchronousTestCase):

@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.status.load import HeavyHitters, Load, ranked
+from kvtwist.core.status.busiest import HeavyHitters, Load, ranked
 
 
 class HeavyHittersTests(SynchronousTestCase):

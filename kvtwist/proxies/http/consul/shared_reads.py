@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.errors import KeyLocked, Unavailable
-from kvtwist.proxies.http.consul.turns import Turns
+from kvtwist.proxies.http.consul.burst_semaphore import Turns
 
 STALL_SECONDS: Final = 30.0
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cluster.picture import COLUMNS, MARKS, ROWS, draw_ring, mark_of
+from kvtwist.cli.cluster.ring_picture import COLUMNS, MARKS, ROWS, draw_ring, mark_of
 
 TERMINAL_COLUMNS = 80
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvtwist.core.events import Event
-from kvtwist.core.status.view import Changes, ClusterView, Message, timeline_message
+from kvtwist.core.status.dashboard_messages import Changes, ClusterView, Message, timeline_message
 from kvtwist.core.timeline import EventTimeline, TimelineItem
 
 ITEMS_MAX: Final = 300

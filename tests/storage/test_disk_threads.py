@@ -9,7 +9,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.storage.worker import AGAIN, Thread
+from kvtwist.storage.disk_threads import AGAIN, Thread
 
 
 class Reactor:

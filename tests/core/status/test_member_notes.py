@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.members import join
-from kvtwist.core.status.notes import flapping_notes, notes
+from kvtwist.core.status.member_notes import flapping_notes, notes
 from kvtwist.core.status.slow_members import late_follower_notes
 from tests.core.cluster.test_groups import topology
 from tests.core.controller.planned_cluster import PlannedCluster, new_member

@@ -24,7 +24,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvtwist.client.log import write_record
-from kvtwist.client.queues.working.sharing import (
+from kvtwist.client.queues.working.context_copies import (
     ASGIREF,
     ReportShared,
     SharingWarning,

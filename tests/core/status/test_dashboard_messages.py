@@ -9,10 +9,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.events import Event
-from kvtwist.core.status.health import Verdict, judge
-from kvtwist.core.status.replica_status import OtherReplica
-from kvtwist.core.status.status import MemberLiveness
-from kvtwist.core.status.view import (
+from kvtwist.core.status.dashboard_messages import (
     INDEX_SECONDS,
     Changes,
     ClusterView,
@@ -20,6 +17,9 @@ from kvtwist.core.status.view import (
     partition_row,
     view_of,
 )
+from kvtwist.core.status.health import Verdict, judge
+from kvtwist.core.status.replica_status import OtherReplica
+from kvtwist.core.status.status import MemberLiveness
 from tests.core.status.test_health import (
     HEARD,
     REFUSED,

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.words import split_command
+from kvtwist.cli.line_grammar import split_command
 
 
 def words_of(text):

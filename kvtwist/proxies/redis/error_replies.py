@@ -10,7 +10,7 @@ from collections.abc import Callable
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvtwist.core.advice import explain
+from kvtwist.core.error_text import explain
 from kvtwist.errors import DifferentTags, Forbidden, NotDone, OutcomeUnknown, Refused
 from kvtwist.proxies.redis.resp import Error
 

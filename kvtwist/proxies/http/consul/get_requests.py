@@ -13,12 +13,12 @@ from kvtwist.client import Record
 from kvtwist.errors import Overloaded, Unavailable
 from kvtwist.proxies.common.reads import Reads
 from kvtwist.proxies.http.consul import replies
-from kvtwist.proxies.http.consul.alarms import Alarm, Alarms, Subject, ring
-from kvtwist.proxies.http.consul.groups import Groups
 from kvtwist.proxies.http.consul.indexes import EMPTY_INDEX
 from kvtwist.proxies.http.consul.layout import entry_of
 from kvtwist.proxies.http.consul.listing_cache import ListingCache, Wanted
+from kvtwist.proxies.http.consul.query_wakeups import Alarm, Alarms, Subject, ring
 from kvtwist.proxies.http.consul.replies import Form
+from kvtwist.proxies.http.consul.shared_reads import Groups
 from kvtwist.proxies.http.consul.store import Store
 from kvtwist.proxies.http.consul.verbs import UNKNOWN_INDEX, Entry
 from kvtwist.proxies.http.messages import Response

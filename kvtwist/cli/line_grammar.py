@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvtwist.cli.source import Source, bad_input
+from kvtwist.cli.input_lines import Source, bad_input
 
 WORDS_MAX: Final = 10_000
 """In one command. A long line of short words would need many times its size in memory."""
