@@ -91,7 +91,7 @@ class TurnRecords:
             (entry,) = await self._engine.read([TURN_RECORD], is_late=is_late)
 
     def _in_others_turn(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
-        """Return the *keys* that another gateway has a turn at in *entry*."""
+        """Return those *keys* at which, according to *entry*, another gateway has its turn."""
         turn_record = entry.data if entry else b""
         gateway, end_ms = _HEAD.unpack_from(turn_record.ljust(_HEAD.size, b"\0"))
         if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * TURN_MS:

@@ -5,7 +5,7 @@
 * A write without an answer: only the client may send it again, and only in a session. A node that
   has forwarded the write must not (C3).
 * The request is not acceptable, or a condition did not hold: no. This is the final result.
-* A quorum lacks disk space: no. Retries would hold up the deletes that free space.
+* A quorum lacks disk space: no. Retries would hold up the deletes that make room.
 * The session or the generation is wrong: not in the same form. Only the client can correct it.
 """
 

@@ -1,7 +1,7 @@
 """Judges rollback evidence: a peer's report that this node is an old copy, or has run with one.
 
 The peer has seen a sync that this directory lacks, or it knows another version of some member's
-directory. It may have evidence of a rollback. Or it is a *clone*: it runs from a copy of a
+directory. It may have seen a real rollback. Or it is a *clone*: it runs from a copy of a
 member's directory, and has run with copies of others. Sync histories
 (`kvtwist.core.cluster.sync_history`) show that two histories have forked, but not which one is the
 copy. So a ruling depends on what each history has to lose.

@@ -62,7 +62,7 @@ class GossipUpdate:
 
     @property
     def rank(self) -> tuple[int, State]:
-        """This gossip update's precedence among the gossip updates about its member: the higher
+        """Its precedence among the updates about its member: the higher
         rank wins."""
         return self.incarnation, self.state
 

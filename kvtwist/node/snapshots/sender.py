@@ -221,7 +221,7 @@ class SnapshotSender:
 
     def _begin_due(self) -> None:
         if not self._sweeping.running or self._store.condition is not StoreCondition.OPEN:
-            return  # with free space, the replicas are loaded again, and ask again
+            return  # once space is free, the replicas are loaded again, and ask again
         now = self._seconds()
         for key in [key for key in self._waiting if self._retry_at.get(key, now) <= now]:
             if len(self._running) >= OUTGOING_MAX:

@@ -1,4 +1,4 @@
-"""What a `Job` in a child has in sort key of the worker's `Attempt` and `Claim`."""
+"""What a `Job` in a child has in place of the worker's `Attempt` and `Claim`."""
 
 from __future__ import annotations
 

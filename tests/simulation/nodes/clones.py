@@ -30,8 +30,8 @@ from tests.simulation.nodes.world import World
 CLONE_IP = "10.0.8.200"
 REHEARSAL_SECONDS = 2.5
 OPERATOR_SECONDS = 1.5
-"""The operator looks so often for quarantined members, and dismisses rollback evidence at its
-second sight. Most are refuted before that."""
+"""The operator looks so often for quarantined members, and dismisses rollback evidence when it
+sees it again. Most of it is refuted before that."""
 
 
 def rehearse(members: Sequence[SupervisedMachine], random: Random) -> list[Handshake]:

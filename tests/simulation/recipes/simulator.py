@@ -73,7 +73,7 @@ AIMS: dict[str, dict[str, object]] = {
     "neighbours_crash_counts": CROWDED | {"only_fault": "kill"},
     "stop_counts": CROWDED | {"only_fault": "stop"},
     "interruption_is_free": {"interrupted": 0.2},
-    "never_strict": CROWDED | {"only_fault": "kill", "strict_attempts": True},
+    "never_strict": CROWDED | {"only_fault": "kill", "strict_attempts": None},
     "stop_waits_for_outage": CROWDED | {"outage_seconds": 8.0, "working": 3},
     "schedule_is_not_fenced": {"working": 3},
     "outage_ends_series": {"outage_seconds": 8.0},

@@ -265,7 +265,7 @@ class Finder:
             # There are too few jobs for the chosen offset. Contenders still spread out (rule 1).
             skipped = int(kv.random() * len(free))
         first = free[0].sort_key
-        if from_head and free[0].attempts:  # it has come back, and would wait for a low scan range
+        if from_head and free[0].attempts:  # it has come back, so it is taken before those skipped
             free, skipped = [free[0], *free[max(1, skipped) :]], 0
         return self._begin_run(kv, free[skipped:], first)
 

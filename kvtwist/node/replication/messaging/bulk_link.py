@@ -4,7 +4,7 @@ Raft expects that appends arrive in order and within a heartbeat. It takes a gap
 repeats a probe at each heartbeat. But small boxes overtake a large one, which can take seconds.
 Without these rules, one value would be sent many times, and crowd out all other groups.
 
-Rule 1. The appends for one replica leave in order. Those after a large one use this queue too,
+Rule 1. The appends for one replica leave in order. Those after a large one use the bulk link too,
 until that has been answered for `BULK_TICKS`.
 
 Rule 2. An append waits here until the connection has room, and the replicas take turns. It refers
@@ -34,7 +34,7 @@ them."""
 HUGE_BYTES: Final = 6 << 20
 """A larger append waits for a tick (rule 4), and marks the node as busy."""
 BULK_TICKS: Final = 20
-"""A replica's appends stay on this queue for so long after a large one (rule 1). With less, an
+"""A replica's appends stay on the bulk link for so long after a large one (rule 1). With less, an
 append on the control link may overtake earlier ones."""
 _HEADER_BYTES_MAX: Final = 128
 """An upper bound for the bytes of an append besides its entries."""

@@ -1,16 +1,16 @@
-"""A leader's queue for locked keys: requests wait here, and not by entries that are refused.
+"""A leader's queue for locked keys: requests wait here, and not as log entries that are refused.
 
 It has the locks as they will be at the end of the log. A transaction holds its keys from the
 proposal of its `Prepare` to that of its `Resolve`, so the next `Prepare` shares that sync.
 
 1. **The oldest queue entry gets a key first.** So no new sharer passes a writer that waits.
-2. **A queue entry that holds nothing goes as soon as nobody holds its keys.** It is a single entry,
-   and delays nobody.
+2. **A queue entry that holds nothing goes as soon as nobody holds its keys.** It is a single log
+   entry, and delays nobody.
 3. **Wound-wait:** a queue entry wounds the younger holders in its way, which give way unless they
    are about to end. All partitions see the same ages, so each deadlock has a wounded holder.
 
-Safety does not depend on it. The state machine refuses an entry that meets a lock, for example one
-from the time of an earlier leader.
+Safety does not depend on it. The state machine refuses a log entry that meets a lock, for example
+one from the time of an earlier leader.
 """
 
 from __future__ import annotations
