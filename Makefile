@@ -34,7 +34,7 @@ BUILDER := build/venv
 
 # What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, the process pool, and Lua.
 # Nor do gets on the caller's thread.
-UNIX_ONLY := blocking/direct_(gets|socket)|storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pid_1|pool/.*)|proxies/redis/lua/(process|worker)
+UNIX_ONLY := blocking/direct_(gets|socket)|storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/process_tree|workers/(job_guard|pid_1|pool/.*)|proxies/redis/lua/(process|worker)
 
 .PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm vm-parts test-slow slow-list check references docs bench wheel portable-wheel test-wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
