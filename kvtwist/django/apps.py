@@ -10,10 +10,10 @@ from kvtwist.django.checks import check_session_engine, redirect_tests
 
 if sys.argv[1:2] == ["kvworker"]:
     # This is the first code of ours that Django runs, before it loads any models.
-    from kvtwist.workers import command_line
+    from kvtwist.workers import child_invocation
 
-    if command_line.has("kvworker"):
-        command_line.leave_pid_1()
+    if child_invocation.has("kvworker"):
+        child_invocation.leave_pid_1()
 
 
 class KvtwistConfig(AppConfig):  # type: ignore[misc]

@@ -8,7 +8,7 @@ from typing import Any
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
-from kvtwist.django.session_engines import session_engine_errors
+from kvtwist.django.session_checks import session_engine_errors
 
 
 def redirect_tests(**_: Any) -> list[checks.Error]:

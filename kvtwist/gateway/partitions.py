@@ -26,7 +26,7 @@ from kvtwist.gateway.in_flight import InFlight
 from kvtwist.gateway.records import ExternalRecords
 from kvtwist.gateway.upkeep import Upkeep
 from kvtwist.gateway.watches import GatewayWatches
-from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.atomic_reads.request import ObserveRequest
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE, PageReceiver
 from kvtwist.node.partitions.memory import GENERATION

@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.cluster.bootstrap import BootstrapRules, JoinRules
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.errors import KvtwistError
+from kvtwist.node.atomic_reads.holds import Holds
+from kvtwist.node.atomic_reads.request import ObserveRequests
 from kvtwist.node.controller.controller import Controller
 from kvtwist.node.eviction.durable import durable_evictor
 from kvtwist.node.membership.bootstrap import Bootstrap
@@ -22,8 +24,6 @@ from kvtwist.node.membership.rollback_detector import RollbackDetector
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.responders import Reports
-from kvtwist.node.observing.holds import Holds
-from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.hello import MemberGreeter
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.messaging.transport import RaftTransport

@@ -9,9 +9,9 @@ from kvtwist.gateway.partitions import ExternalPartitions
 from kvtwist.gateway.records import ExternalRecords
 from kvtwist.gateway.snapshot_requests import SnapshotRequests
 from kvtwist.gateway.start import GatewayStart
+from kvtwist.node.atomic_reads.request import ObserveRequests
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.monitoring.responders import Reports
-from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.access import refusing
 from kvtwist.node.requests.backup_server import COPYING
 from kvtwist.node.requests.bulk_requests import BulkRequests

@@ -8,13 +8,13 @@ from functools import partial
 from kvtwist.core.cluster.bootstrap import BootstrapRules
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.errors import KvtwistError
+from kvtwist.node.atomic_reads.partitions import observe_memory
+from kvtwist.node.atomic_reads.request import ObserveRequests
 from kvtwist.node.eviction.memory import memory_evictor
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.reachability import Reachability
 from kvtwist.node.monitoring.responders import Reports
-from kvtwist.node.observing.partitions import observe_memory
-from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.partitions.memory_bulk import MemoryBulk
 from kvtwist.node.port.access import refusing

@@ -16,12 +16,12 @@ from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
-from kvtwist.node.monitoring.cluster_status import Asker
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.prefix_deletes import PrefixDeletes
 from kvtwist.node.monitoring.responders import Reports, StatusResponders
 from kvtwist.node.monitoring.sampler import Sampler
+from kvtwist.node.monitoring.survey import Asker
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.monitoring.timeline_log import TimelineLog
 from kvtwist.node.port.access import responders_by_kind

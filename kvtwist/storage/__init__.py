@@ -4,7 +4,7 @@ From the bottom up:
 
 * `engine` is the interface of a database. `rocks` implements it; the simulator has its own.
 * `checksums` frames each value, `layout` defines the keys.
-* `disk_threads` wait for the disk. `store` commits many writes together.
+* `disk_threads` has the threads that wait for the disk. `store` commits many writes together.
 * `reclaim` decides when the store compacts, to give disk space back.
 * `logs` stores Raft logs, `records` and `states` store the state machines of partitions.
 * `snapshots` reads and writes whole partitions. `backup` is the file of a whole cluster.

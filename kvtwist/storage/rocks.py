@@ -50,11 +50,11 @@ from kvtwist.storage.disk_reserve import (
     default_reserve_bytes,
 )
 from kvtwist.storage.engine import BLOCK_CACHE_BYTES, NOT_CACHED, Batch, EngineView, NotCached
+from kvtwist.storage.fatal_damage import check_framing
 from kvtwist.storage.live_files import LiveFiles, Needed
 from kvtwist.storage.lock import DirectoryLock
 from kvtwist.storage.parallel_reads import ParallelReads
 from kvtwist.storage.sync import flush_drive
-from kvtwist.storage.wal_damage import check_framing
 
 WRITE_BUFFER_BYTES = 32 << 20
 WAL_BYTES_MAX = 128 << 20

@@ -18,9 +18,9 @@ from kvtwist.client.log import write_record
 from kvtwist.client.queues.working.context_copies import copy_values
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 from kvtwist.workers.assembly import assemble, sharing_error
-from kvtwist.workers.exit_limit import ExitLimit
+from kvtwist.workers.exit_timeout import ExitLimit
 from kvtwist.workers.group import Group
 from kvtwist.workers.plan import Consumer, PoolOptions, QueueSchedule
 from kvtwist.workers.pool.child import Child
@@ -40,7 +40,7 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
         mutable objects, or if a client cannot start.
     :raises WorkerFailed: after a queue or schedule has failed, and the other jobs had their grace.
     """
-    if command_line.CHILD:
+    if child_invocation.CHILD:
         if isinstance(sys.stdout, io.TextIOWrapper):  # a kill would lose the buffer
             sys.stdout.reconfigure(line_buffering=True)
         Child(consumers).serve()
@@ -73,7 +73,7 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
 def warn_of_commas(names: Iterable[str]) -> None:
     """Warn of arguments that look like Celery's list of queues, but are valid names."""
     for name in names:
-        if "," in name and not command_line.CHILD:
+        if "," in name and not child_invocation.CHILD:
             advice = "To serve several queues, separate their names with spaces"
             write_record(f"{excerpt(name)} is the name of one queue. {advice}", None)
 

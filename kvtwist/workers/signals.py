@@ -24,7 +24,7 @@ from functools import partial
 from math import inf
 
 from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals, unhandled_hangup
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 from kvtwist.workers.group import Group
 
 _grace_ends: list[float] = []
@@ -39,7 +39,7 @@ def grace_end_seconds() -> float:
 def starting() -> Iterator[None]:
     """Exit with 0 at a signal in this block. Handlers that the application sets in it stay."""
     # A child ends by the signal instead, which tells its worker that the import has not failed.
-    with handling_signals(lambda *_: os._exit(0), () if command_line.CHILD else STOP_SIGNALS):
+    with handling_signals(lambda *_: os._exit(0), () if child_invocation.CHILD else STOP_SIGNALS):
         before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
         yield
         after = {number: signal.getsignal(number) for number in STOP_SIGNALS}

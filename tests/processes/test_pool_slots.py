@@ -17,14 +17,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__
 from kvtwist.errors import LockLost
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 from kvtwist.workers.pool import parent
 from kvtwist.workers.pool.remote_attempt import WorkerConnection
 from tests.processes.nodes import SECONDS_MAX
 
 CHILD = f"""
 import os, subprocess
-worker = int(os.environ["{command_line.CHILD_VARIABLE}"].split()[0])
+worker = int(os.environ["{child_invocation.CHILD_VARIABLE}"].split()[0])
 subprocess.Popen(("sleep", "99"), process_group=0, env={{}})
 subprocess.Popen(("sleep", "99"), start_new_session=True)
 os.write(worker, b'["tuple", "ready", "{__version__}", %d]\\n' % os.getpid())
@@ -63,7 +63,7 @@ class SlotTests(SynchronousTestCase):
         return self.loop.run_until_complete(asyncio.wait_for(work.asFuture(self.loop), SECONDS_MAX))
 
     def prepare(self, command=(sys.executable, "-IS", "-c", CHILD)):
-        self.patch(command_line, "COMMAND", command)
+        self.patch(child_invocation, "COMMAND", command)
         slot = self.pool.slot()
         self.addCleanup(lambda: self.wait(Deferred.fromCoroutine(slot.close())))
         preparing = self.on_loop(Deferred.fromCoroutine, slot.prepare())

@@ -23,7 +23,7 @@ SMALL_FACTORS = {
     "a constant or a size of one request, and a count of objects in memory": """
         admission_control:wait backlog:tick bulk_requests:_submit bulk_requests:_subset
         bulk_requests:_values compaction:_replay_cost expiry:_entries_per_round leader:propose
-        log:total_bytes observing:__init__ observing:found outages:_without_quorum
+        log:total_bytes atomic_reads:__init__ atomic_reads:found outages:_without_quorum
         partition_map:preferred_replicas partitions:found raft_codec:_read_append
         range_cache:size_bytes reader:_keep_waiting reader:_leaves_peer_idle requests:held_bytes
         rounds:_note_revisions run_queue:_next_iteration scatter:_conclude

@@ -11,8 +11,8 @@ from kvtwist.client.kv import atomic_reads
 from kvtwist.client.sending.seen_revisions import SeenRevisions
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
-from kvtwist.node.observing import partitions
-from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.atomic_reads import partitions
+from kvtwist.node.atomic_reads.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.serving import reads

@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.cluster.ring import no_cluster
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.cluster.waiting import LOOK_SECONDS, Wait
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.show import Printer, counted, table

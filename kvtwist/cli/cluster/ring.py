@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.cluster.ring_picture import draw_ring
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer, counted, json_of, table, text_of
 from kvtwist.client import Client

@@ -8,7 +8,7 @@ from functools import partial
 from textwrap import wrap
 from typing import Final
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.cluster.waiting import Wait
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
 from kvtwist.cli.show import Printer, counted, table

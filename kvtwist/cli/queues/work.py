@@ -146,10 +146,10 @@ def work(
     function fails, or if handlers that have exceeded --job-timeout block all slots of a queue for
     30 seconds.
     """
-    from kvtwist.workers import command_line
+    from kvtwist.workers import child_invocation
 
-    if owns_process := command_line.has("queue", "work"):
-        command_line.leave_pid_1()
+    if owns_process := child_invocation.has("queue", "work"):
+        child_invocation.leave_pid_1()
 
     from kvtwist.cli.queues.application import Application
     from kvtwist.cli.run import report
@@ -190,11 +190,11 @@ def work(
                 repeated = plan.checked_schedules(entries, application.queue)
             except (TypeError, ValueError) as error:
                 raise click.UsageError(str(error)) from error
-            if not command_line.CHILD:
+            if not child_invocation.CHILD:
                 application.check_prefixes()
         logs.configure(log_level)
         logs.escape_tracebacks()
-        if not command_line.CHILD:
+        if not child_invocation.CHILD:
             # Log handlers, such as Sentry's, set variables, which are not those of the imports.
             copy_context().run(application.warn_of_conflicting_settings)
         copy_context().run(process.warn_of_commas, names)

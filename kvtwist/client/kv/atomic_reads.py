@@ -11,7 +11,7 @@ confirms its leaders, which saves most of its time. What it finds is committed. 
 the next round only has to confirm it for a longer time. The last round is always linearizable.
 
 After `PLAIN_ROUNDS` they come in pairs, between which the leaders make writers wait
-(`kvtwist.node.observing.holds`). All pairs have the age of the first round, so it gets its turn.
+(`kvtwist.node.atomic_reads.holds`). All pairs have the age of the first round, so it gets its turn.
 """
 
 from __future__ import annotations

@@ -62,8 +62,7 @@ class GossipUpdate:
 
     @property
     def rank(self) -> tuple[int, State]:
-        """Its precedence among the updates about its member: the higher
-        rank wins."""
+        """Its precedence among the updates about its member: the higher rank wins."""
         return self.incarnation, self.state
 
 

@@ -42,7 +42,7 @@ from kvtwist.django.tasks.outbox import Outbox
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.django.tasks.unknown_tasks import UnknownTasks
 from kvtwist.errors import DiskFull, JobFailed, KvtwistError, LockLost, OutcomeUnknown, TooLarge
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 
 HISTORY_TTL_SECONDS: Final = 30 * 86_400.0
 """``kvcli queue cancel`` does not know the history's key, so the key must expire."""
@@ -217,7 +217,7 @@ class TaskQueue:
 
     def _call(self, task: Any, /, *args: Any, **kwargs: Any) -> object:
         """On threads, a program may rely on a client that reconnects once its loop is closed."""
-        if self._options.keep_event_loops or command_line.CHILD:
+        if self._options.keep_event_loops or child_invocation.CHILD:
             return call_task(task, *args, **kwargs)
         return task.call(*args, **kwargs)
 

@@ -15,7 +15,7 @@ from kvtwist.django.tasks.outbox import NO_QUERIES, MissingTable, has_engine, ou
 from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.django.tasks.transactions import is_open
 from kvtwist.errors import KvtwistError, Unavailable
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 
 SWEEP_SECONDS: Final = 5.0
 """Also the age before which a row is left to its producer, which spares SQLite a second writer."""
@@ -30,7 +30,7 @@ def sweeping(queues: Sequence[TaskQueue], until_empty: bool) -> Generator[None]:
     :raises Unavailable: after the block, if the single sweep met an error of the cluster or of SQL.
     """
     sweeper = _Sweeper(queues)
-    if command_line.CHILD:
+    if child_invocation.CHILD:
         pass  # the pool's parent sweeps
     elif not until_empty:
         threading.Thread(target=sweeper.repeat, name="kvtwist-outbox", daemon=True).start()

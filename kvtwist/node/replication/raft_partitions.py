@@ -31,7 +31,7 @@ from kvtwist.errors import DiskFull, KvtwistError, NotDone, NotLeader, Overloade
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.interface import PageReceiver
 from kvtwist.node.partitions.parked_reads import WaitingRead
-from kvtwist.node.partitions.reader import PartitionReader, open_partition
+from kvtwist.node.partitions.snapshot_reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.serving.partition import MakeCommand, Partition

@@ -31,7 +31,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.partitions.interface import readable
-from kvtwist.node.partitions.reader import PartitionReader
+from kvtwist.node.partitions.snapshot_reader import PartitionReader
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.router import Router
 from kvtwist.wire import commands

@@ -40,7 +40,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
-from kvtwist.node.partitions.reader import PIECE_BYTES_MAX, duration_seconds_max
+from kvtwist.node.partitions.snapshot_reader import PIECE_BYTES_MAX, duration_seconds_max
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.snapshots import BATCH_BYTES, STEP_BYTES, remove_orphans

@@ -23,7 +23,7 @@ closed when
 * this replica is no longer the leader, or the other one needs no snapshot any more;
 * the disk is full;
 * the other node does not answer for half a minute;
-* the transfer is too slow (`kvtwist.node.partitions.reader.duration_seconds_max`);
+* the transfer is too slow (`kvtwist.node.partitions.snapshot_reader.duration_seconds_max`);
 * this node stops.
 """
 
@@ -44,7 +44,11 @@ from kvtwist.core.cluster.topology import MOVE_BYTES_PER_SECOND_DEFAULT
 from kvtwist.core.raft.messages import InstallSnapshot
 from kvtwist.errors import KvtwistError, Overloaded, Unavailable
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.partitions.reader import PartitionReader, duration_seconds_max, open_partition
+from kvtwist.node.partitions.snapshot_reader import (
+    PartitionReader,
+    duration_seconds_max,
+    open_partition,
+)
 from kvtwist.node.snapshots.window import PieceWindow
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.wire import commands

@@ -26,7 +26,7 @@ from kvtwist.client.queues.model.failures import error_text
 from kvtwist.client.queues.working import timeout_stacks
 from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, LockLost
-from kvtwist.workers import command_line
+from kvtwist.workers import child_invocation
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.leftovers import Leftovers
 from kvtwist.workers.pool.remote_attempt import RemoteAttempt, WorkerConnection
@@ -52,7 +52,7 @@ class Child:
     """Runs the jobs of one slot on the main thread, until the worker closes its socket."""
 
     def __init__(self, consumers: Sequence[Consumer]) -> None:
-        descriptor, orders, queue = command_line.CHILD.split()
+        descriptor, orders, queue = child_invocation.CHILD.split()
         own = [each for each in consumers if each.queue._whole.sort_keys.hex() == queue]
         if not own:
             raise ConfigurationError("the application no longer has this queue: restart the worker")

@@ -28,7 +28,7 @@ from kvtwist.client.queues.working.handlers import Running
 from kvtwist.client.queues.working.pools import Slot, SlotFailed
 from kvtwist.errors import LockLost
 from kvtwist.runtime.waiting import shielded
-from kvtwist.workers import command_line, job_guard
+from kvtwist.workers import child_invocation, job_guard
 from kvtwist.workers.pool.messages import decode, encode
 from kvtwist.workers.pool.orders import Orders
 
@@ -255,7 +255,9 @@ class _Child(asyncio.Protocol):
             reading, report = os.pipe()
             ours.callback(os.close, reading)
             theirs.callback(os.close, report)
-            self._orders = Orders(writing, job_guard.slot_order(command_line.COMMAND, term_seconds))
+            self._orders = Orders(
+                writing, job_guard.slot_order(child_invocation.COMMAND, term_seconds)
+            )
             ours.callback(self._orders.close)
             about = f"{jobs.fileno()} {watched} {self._source.whole.sort_keys.hex()}"
             self._guard = job_guard.launch(
@@ -263,9 +265,9 @@ class _Child(asyncio.Protocol):
                 report,
                 stdin=subprocess.DEVNULL,
                 pass_fds=(orders, report, watched, jobs.fileno()),
-                cwd=command_line.directory,
-                env=command_line.ENVIRONMENT
-                | {command_line.CHILD_VARIABLE: about, _MARK_VARIABLE: self._mark},
+                cwd=child_invocation.directory,
+                env=child_invocation.ENVIRONMENT
+                | {child_invocation.CHILD_VARIABLE: about, _MARK_VARIABLE: self._mark},
             )
             ours.pop_all()
         self._loop.add_reader(reading, self._read_report, reading)
@@ -343,7 +345,7 @@ class _Child(asyncio.Protocol):
         report = json.loads(self._report) if self._report else {"status": -signal.SIGKILL}
         self.status = report.get("status", 1)
         if "error" in report:
-            self.start_error = f"{command_line.COMMAND[0]}: {report['error']}"
+            self.start_error = f"{child_invocation.COMMAND[0]}: {report['error']}"
         if self.is_usable and self.attempt is None:
             self._source.kv.links.log.report(self.name, f"{_fate(self.status)} without a job")
         self.kill()

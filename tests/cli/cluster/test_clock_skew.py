@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.core.address import Address
 from kvtwist.core.status.clocks import skews
 from kvtwist.core.status.status import status_object

@@ -1,7 +1,7 @@
 """Status and the dashboard name the nodes that refuse requests for lack of CPU time."""
 
-from kvtwist.cli.cluster.member_status import survey_of
 from kvtwist.cli.cluster.status import _missing
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.exit_codes import EXIT_UNAVAILABLE
 from kvtwist.cli.run import exit_code_of
 from kvtwist.core.status.dashboard_messages import view_of

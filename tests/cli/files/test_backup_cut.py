@@ -25,7 +25,7 @@ from kvtwist.client import Get, Increment, Put
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import DiskFull, KvtwistError, Overloaded, Refused, Unavailable
-from kvtwist.node.partitions import reader
+from kvtwist.node.partitions import snapshot_reader
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.backup_server import PIN_IDLE_SECONDS_MAX, BackupServer
@@ -299,7 +299,7 @@ class LostNodeTests(TransferCase):
 
     def setUp(self):
         super().setUp()
-        self.patch(reader, "_CHUNK_BYTES", 8)
+        self.patch(snapshot_reader, "_CHUNK_BYTES", 8)
         self.result(self.client.put_many({f"k{number}": "v" * 50 for number in range(40)}))
 
     def begin(self, output=None):

@@ -22,7 +22,7 @@ from kvtwist.cli.queues.application import Application
 from kvtwist.client import Client
 from kvtwist.client.queues.claiming.attempt import STOP_SECONDS
 from kvtwist.errors import ConfigurationError
-from kvtwist.workers import command_line, logs, options, process
+from kvtwist.workers import child_invocation, logs, options, process
 from tests.manual import block
 
 
@@ -200,7 +200,7 @@ class ArgumentTests(SynchronousTestCase):
         self.plan("billing:plain q")
         logs.configure.assert_called_with(None)
         for child in ("", "a child"):
-            self.patch(command_line, "CHILD", child)
+            self.patch(child_invocation, "CHILD", child)
             for level in logs.LEVELS:
                 self.plan(f"billing:plain q --log-level {level.title()}")
                 logs.configure.assert_called_with(level)
@@ -350,8 +350,8 @@ class ArgumentTests(SynchronousTestCase):
         self.assertIn(unit["EnvironmentFile"], script)
         self.app.HANDLERS, self.app.SCHEDULES = {"q": print}, []
         line = unit["ExecStart"].partition("kvcli queue work")[2].replace("$WORK", unit["WORK"])
-        self.patch(command_line, "COMMAND", unit["ExecStart"].split())
-        self.patch(command_line, "leave_pid_1", mock.Mock())
+        self.patch(child_invocation, "COMMAND", unit["ExecStart"].split())
+        self.patch(child_invocation, "leave_pid_1", mock.Mock())
         self.patch(logs, "check_files", mock.Mock())
         (consumer,), _ = self.plan(line)
         self.assertTrue(consumer.pool.jobs_per_process)

@@ -13,7 +13,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.files.backup import backup
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer

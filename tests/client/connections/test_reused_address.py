@@ -6,7 +6,7 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.cluster.events import events
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.cli.cluster.top import top
 from kvtwist.cli.cluster.top_output import View
 from kvtwist.cli.show import Printer

@@ -2,7 +2,7 @@
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import NotSent
 from kvtwist.wire import commands

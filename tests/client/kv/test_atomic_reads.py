@@ -14,8 +14,8 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
+from kvtwist.node.atomic_reads.request import ObserveRequests
 from kvtwist.node.limits import Limits
-from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.kv.atomic_reads import AtomicReadCase

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Increment, Put
-from kvtwist.node.observing import holds
+from kvtwist.node.atomic_reads import holds
 from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.kv.atomic_reads import AtomicReadCase

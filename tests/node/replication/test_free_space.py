@@ -3,7 +3,7 @@
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.client import Delete, Get, Increment, Put
 from kvtwist.errors import DiskFull, ManyFailed
 from kvtwist.node.limits import Limits

@@ -31,7 +31,7 @@ from kvtwist.errors import (
     Refused,
     Unavailable,
 )
-from kvtwist.node.partitions.reader import PIECE_BYTES_MAX, PartitionReader, open_partition
+from kvtwist.node.partitions.snapshot_reader import PIECE_BYTES_MAX, PartitionReader, open_partition
 from kvtwist.node.requests.backup_server import DURATION_SECONDS_MAX, IDLE_SECONDS_MAX, BackupServer
 from kvtwist.storage.backup import BackupReader
 from kvtwist.storage.engine import Batch

@@ -23,9 +23,9 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
-from kvtwist.node.partitions import reader
+from kvtwist.node.partitions import snapshot_reader
 from kvtwist.node.partitions.deferreds import DeferredReader
-from kvtwist.node.partitions.reader import DURATION_SECONDS_MAX, PIECE_BYTES_MAX
+from kvtwist.node.partitions.snapshot_reader import DURATION_SECONDS_MAX, PIECE_BYTES_MAX
 from kvtwist.node.replication.driving import applier
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.log import compaction
@@ -69,7 +69,7 @@ class SnapshotCase(SynchronousTestCase):
     def setUp(self) -> None:
         shorten_logs(self, ENTRIES_MAX)
         self.patch(receiver, "BATCH_BYTES", 600)
-        self.patch(reader, "_CHUNK_BYTES", 25)
+        self.patch(snapshot_reader, "_CHUNK_BYTES", 25)
         self.start_group()
 
     def start_group(self) -> None:
@@ -1024,8 +1024,8 @@ class ViewTests(SnapshotCase):
 
     def test_a_large_partition(self) -> None:
         """A transfer may take long if its bytes arrive fast enough."""
-        self.patch(reader, "DURATION_SECONDS_MAX", 4.0)
-        self.patch(reader, "BYTES_PER_SECOND_MIN", 300)
+        self.patch(snapshot_reader, "DURATION_SECONDS_MAX", 4.0)
+        self.patch(snapshot_reader, "BYTES_PER_SECOND_MIN", 300)
         self.group.network.bytes_per_second = 400.0
         self.group.start(3)
         self.group.run(60.0)
@@ -1035,7 +1035,7 @@ class ViewTests(SnapshotCase):
 
     def test_it_takes_too_long(self) -> None:
         """The view of a slow transfer is closed after a quarter of an hour."""
-        self.patch(reader, "DURATION_SECONDS_MAX", 10.0)
+        self.patch(snapshot_reader, "DURATION_SECONDS_MAX", 10.0)
         self.send()
         (departure,) = self.group.nodes[1].snapshot_sender._running.values()
         outgoing = departure.reader

@@ -20,7 +20,7 @@ from kvtwist.core.controller import layout, planner, rows
 from kvtwist.core.state import changes
 from kvtwist.node.controller import controller, reconfiguration, sealing
 from kvtwist.node.eviction import durable, evictor
-from kvtwist.node.partitions import reader
+from kvtwist.node.partitions import snapshot_reader
 from kvtwist.node.replication.driving import multiraft, recovery, replica
 from kvtwist.node.replication.log import backlog, compaction, large_writes
 from kvtwist.node.requests import scans
@@ -88,8 +88,8 @@ def lowered(plan: Plan) -> Iterator[None]:
             patch.replace(compaction, "REPLAY_DATA_BYTES_MIN", instead(0))
             patch.replace(compaction, "REPLAYED_ENTRY_BYTES_MIN", instead(0))
             patch.replace(replica, "counted_bytes", instead(lambda size, _: size + REPLAY_BYTES))
-        patch.replace(reader, "_CHUNK_BYTES", instead(plan.snapshot_piece_bytes))
-        patch.replace(reader, "_CHUNKS_PER_PIECE", instead(1))
+        patch.replace(snapshot_reader, "_CHUNK_BYTES", instead(plan.snapshot_piece_bytes))
+        patch.replace(snapshot_reader, "_CHUNKS_PER_PIECE", instead(1))
         patch.replace(scans, "RECORDS_MAX", instead(3))
         patch.replace(changes, "VALUE_BYTES_MAX", instead(WATCHED_VALUE_BYTES_MAX))
         patch.replace(changes, "EXAMINED_MAX", instead(5))

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from twisted.internet.defer import ensureDeferred
 
-from kvtwist.cli.cluster.member_status import survey_of
+from kvtwist.cli.cluster.survey import survey_of
 from kvtwist.client import Client, Put
 from kvtwist.client.recipes import locks
 from kvtwist.core.cluster.groups import META

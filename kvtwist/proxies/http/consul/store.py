@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, DeferredList
 
 from kvtwist.client import Client, Condition, Delete, Get, Put, Record
 from kvtwist.errors import ConditionsFailed, ManyFailed, OutcomeUnknown, Unavailable
-from kvtwist.proxies.http.consul.hints import Hints
+from kvtwist.proxies.http.consul.last_seen import Hints
 from kvtwist.proxies.http.consul.layout import Layout, entry_of, pack
 from kvtwist.proxies.http.consul.plain_records import PlainKeys
 from kvtwist.proxies.http.consul.settings import Settings

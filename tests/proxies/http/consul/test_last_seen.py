@@ -4,7 +4,7 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.proxies.http.consul import hints
+from kvtwist.proxies.http.consul import last_seen
 from kvtwist.proxies.http.consul.store import Store
 from kvtwist.proxies.http.consul.verbs import Entry, Extras
 from kvtwist.proxies.http.consul.writes import Writes
@@ -183,9 +183,9 @@ class FencedWriteTests(ProxyCase):
 
 class HintTests(SynchronousTestCase):
     def test_they_are_bounded(self):
-        self.patch(hints, "VALUES_MAX", 2)
-        self.patch(hints, "LOCKS_MAX", 2)
-        seen, keys = hints.Hints(), (b"a", b"b", b"c")
+        self.patch(last_seen, "VALUES_MAX", 2)
+        self.patch(last_seen, "LOCKS_MAX", 2)
+        seen, keys = last_seen.Hints(), (b"a", b"b", b"c")
         for key in keys:
             seen.note(key, Entry(key, b"v", Extras(session="s")))
         self.assertEqual([seen.has_value(key, b"v") for key in keys], [False, False, True])

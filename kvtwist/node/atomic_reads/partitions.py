@@ -12,7 +12,7 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.records import FoundRecord, RecordTuple
 from kvtwist.errors import KvtwistError
-from kvtwist.node.observing.request import Moment, ObserveRequest
+from kvtwist.node.atomic_reads.request import Moment, ObserveRequest
 from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving.partition import Partition

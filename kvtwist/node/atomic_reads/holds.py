@@ -16,8 +16,8 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from kvtwist.errors import KvtwistError
-from kvtwist.node.observing.partitions import observe_replica
-from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.atomic_reads.partitions import observe_replica
+from kvtwist.node.atomic_reads.request import ObserveRequest
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving.lock_queue import QueueEntry
 from kvtwist.node.replication.serving.partition import Partition
