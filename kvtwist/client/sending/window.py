@@ -55,8 +55,8 @@ QUEUEING_SECONDS: Final = 0.1
 where they can time out with an unknown outcome. With less, ordinary jitter shrinks the window, and
 costs throughput."""
 BASE_SECONDS_MAX: Final = 0.5
-"""A higher latency never counts as that of an idle cluster. With a higher bound, a client that
-starts during an overload takes it for normal."""
+"""A higher latency counts as that of an idle cluster only if the distance explains it. With a
+higher bound, a client that starts during an overload takes it for normal."""
 RESERVE_SECONDS: Final = 0.5
 """A waiting request with less time left is shed. A smaller reserve sends more writes that end with
 an unknown outcome."""
@@ -253,6 +253,8 @@ class Window:
         target_seconds = max(target_seconds, self.disk_seconds)
         if seconds <= target_seconds:
             self._is_congested = False
+        elif route is not None and min(self.limit, self.in_flight) <= START_MIN:
+            self._check_distance(seconds, route)
         # The shortcut at the top is allowed only when the estimates need no more updates.
         is_calm = not self._is_congested and self.latency_seconds < windows.calm_seconds
         self._calm_seconds = windows.calm_seconds if is_calm else 0.0
@@ -318,6 +320,20 @@ class Window:
         for *_, waiter in sorted(waiting.values(), key=lambda each: each[0]):
             if not waiter.called:
                 waiter.end(Unavailable(why))
+
+    def _check_distance(self, seconds: float, route: Route) -> None:
+        """An answer has taken *seconds*, although this window had too little load to delay it.
+
+        The node may have become distant. Pings are rare while answers arrive, so the link may not
+        know that yet. Once it does, the lowest latency from the time before no longer holds.
+        """
+        windows = self._windows
+        if seconds <= windows.near_base_seconds_max + windows.queueing_seconds:
+            return  # a window gets used to this much without any distance
+        if seconds > transit_seconds(route.link) + windows.queueing_seconds:
+            route.link.needs_round_trip = True
+        else:
+            self._base_seconds = min(seconds, windows.base_seconds_max)
 
     def _has_room(self) -> bool:
         if not self._is_congested:
@@ -396,7 +412,7 @@ class Windows:
         self.near_base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
         self._disk_seconds_max = DISK_TIMEOUT_PART * timeout_seconds
-        self.base_seconds_max = min(BASE_SECONDS_MAX, DISTANCE_TIMEOUT_PART * timeout_seconds)
+        self.base_seconds_max = DISTANCE_TIMEOUT_PART * timeout_seconds
         self.on_slow_answer: Callable[[], None] = lambda: None
         self.by_kind: tuple[list[Window], ...] = [], [], [], [], []
         self._for_boxes: dict[Hashable, Window] = {}

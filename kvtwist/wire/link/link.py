@@ -85,6 +85,7 @@ class Link:
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar refusal_reason: the `HelloRefused.reason` that has ended the last attempt, also in TLS.
     :ivar round_trips: the seconds of the last few pings, also of earlier connections.
+    :ivar needs_round_trip: asks for a ping even while answers arrive, unless the peer is busy.
     :ivar hello_seconds: how long the last `Hello` with an answer has taken.
     :ivar step_began: when the latest step of connecting began: the dial, TLS or `Hello`.
     :ivar step_seconds: how long the slowest finished step of that attempt has taken.
@@ -134,6 +135,7 @@ class Link:
         # With fewer samples, a short congestion passes for distance. With more, a route that has
         # become longer is noticed later.
         self.round_trips: deque[float] = deque(maxlen=8)
+        self.needs_round_trip = False
         self._reactor = reactor
         self._tls = tls
         self._timeouts, self._seconds = timeouts, timeouts.seconds
@@ -448,8 +450,9 @@ class Link:
         # An interval can have several ticks, but a change of `is_quiet` is reported at once.
         if pings.has_interval_ended or self.is_quiet != was_quiet:
             self._on_ping(self)  # first, because a request from there can save the ping
-        # Only an answer ends a noted silence, or measures the first round trip.
-        needs_answer = self.silence.is_noted or not self.round_trips
+        # Only an answer ends a noted silence, or measures a round trip.
+        measures = not self.round_trips or (self.needs_round_trip and not self.is_busy)
+        needs_answer = self.silence.is_noted or measures
         # A doubt about the peer suspends rare pings for this one tick.
         is_rare, self.is_in_doubt = self.has_rare_pings and not self.is_in_doubt, False
         if pings.take_ping(needs_answer, is_rare):
@@ -485,6 +488,7 @@ class Link:
     def _pinged(self, _: Arguments, began: float) -> None:
         self.silence.answered()
         self.round_trips.append(self._seconds() - began)
+        self.needs_round_trip = False
 
     def _lost(self, connection: Connection, reason: Failure | None) -> None:
         if self.connection is connection:

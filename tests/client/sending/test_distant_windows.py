@@ -1,6 +1,7 @@
-"""A client with a short timeout must not take the distance to its nodes for an overload."""
+"""A client must not take the distance to its nodes for an overload."""
 
 from kvtwist.client.sending.window import READS, START_MIN
+from kvtwist.wire.link.link import Link
 from tests.client.sending.test_overload import LoadCase, Outcomes
 
 TIMEOUT_SECONDS = 1.0
@@ -64,3 +65,62 @@ class DistantWindowTests(LoadCase):
             self.patch(route.link, "idle_round_trip", lambda: 0.001)
         self.repeat(self.get, 10)
         self.assertEqual(self.window().limit, START_MIN)
+
+
+class VeryDistantTests(LoadCase):
+    """An answer takes longer than `ATTEMPT_SECONDS` and `BASE_SECONDS_MAX`."""
+
+    ROUND_TRIP_SECONDS = 0.7
+
+    def gets(self, seconds, pause_seconds):
+        outcomes = Outcomes(self.clock)
+        for _ in range(round(seconds / pause_seconds)):
+            outcomes.add(self.client.get("key"))
+            self.cluster.run(pause_seconds)
+        return outcomes
+
+    def become_distant(self):
+        self.client = self.cluster.client(timeout_seconds=3.0)
+        self.gets(2, 0.1)
+        self.move_away(self.ROUND_TRIP_SECONDS / 2)
+
+    def test_a_client_that_never_rests_learns_the_distance(self):
+        self.become_distant()
+        self.gets(20, 0.05)
+        outcomes = self.gets(10, 0.05)
+        self.cluster.run(3.0)
+        self.assertEqual(outcomes.counts, {"done": 200}, outcomes.errors[:1])
+
+    def link(self):
+        return self.client._kv.runner.leaders.connected(b"key", False)[1].link
+
+    def assert_no_pings(self):
+        self.gets(2, 0.05)
+        pings = []
+        self.patch(self.link(), "_send_ping", lambda: pings.append(self.clock.now))
+        self.gets(5, 0.05)
+        self.assertEqual(pings, [])
+
+    def test_the_pings_end_once_the_distance_is_known(self):
+        self.become_distant()
+        self.gets(20, 0.05)
+        self.assert_no_pings()
+
+    def test_a_busy_node_gets_no_further_pings(self):
+        self.become_distant()
+        self.patch(Link, "is_busy", True)
+        self.gets(5, 0.05)
+        self.assert_no_pings()
+        self.assertTrue(self.link().needs_round_trip)
+
+    def test_slow_pings_do_not_excuse_a_full_window(self):
+        """Its own requests may be what delays the pings, on a narrow link."""
+        self.become_distant()
+        route = self.client._kv.runner.leaders.connected(b"key", False)[1]
+        self.patch(route.link, "idle_round_trip", lambda: 1.0)
+        window = self.client._kv.runner.windows.for_boxes("test")
+        window.answered(window._windows.seconds() - 0.002, 1, route)
+        window.limit = window.in_flight = 100
+        for _ in range(50):
+            window.answered(window._windows.seconds() - 0.5, 1, route)
+        self.assertEqual(window.limit, 75)

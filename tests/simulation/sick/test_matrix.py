@@ -35,6 +35,10 @@ class CellTests(SynchronousTestCase):
     def test_a_long_delay(self):
         self.passed("long-delay", "each", seconds=16)
 
+    def test_a_short_delay_that_makes_each_answer_slower_than_a_first_attempt(self):
+        result = Cell(Plan("short-delay", "leader", "one", 269482383, 45.0, 0.89)).run()
+        self.assertEqual(result.failures, [])
+
     def test_a_lossy_link_gets_no_leadership_back(self):
         result = self.passed("lossy-link", "each")
         self.assertEqual({len(each) for each in result.moves.values()}, {1})
