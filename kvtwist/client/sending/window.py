@@ -55,8 +55,8 @@ QUEUEING_SECONDS: Final = 0.1
 where they can time out with an unknown outcome. With less, ordinary jitter shrinks the window, and
 costs throughput."""
 BASE_SECONDS_MAX: Final = 0.5
-"""A higher latency counts as that of an idle cluster only if the distance explains it. With a
-higher bound, a client that starts during an overload takes it for normal."""
+"""A higher latency counts as that of an idle cluster only if the distance explains it, and the
+node is not busy. With a higher bound, a client that starts in an overload takes it for normal."""
 RESERVE_SECONDS: Final = 0.5
 """A waiting request with less time left is shed. A smaller reserve sends more writes that end with
 an unknown outcome."""
@@ -232,19 +232,7 @@ class Window:
         # The client's own event loop may have stalled.
         if seconds > PAUSE_SECONDS_MIN and windows.timeouts.was_paused_since(sent_at):
             return  # it says nothing about the cluster
-        # Sample only requests that did not overlap, so that one stall cannot raise both samples.
-        if sent_at >= self._sampled_at:
-            self._usual_seconds = min(seconds, self._sample_seconds)
-            self._sample_seconds, self._sampled_at = seconds, now
-        # The estimate rises at once, so that timeouts grow before attempts fail. It falls by a
-        # tenth of the difference. A larger part would let a few fast answers shorten the timeouts,
-        # and a smaller part would shed requests for longer after a stall.
-        if seconds > self.latency_seconds:
-            self.latency_seconds = seconds
-        else:
-            self.latency_seconds = 0.9 * self.latency_seconds + 0.1 * seconds
-        if seconds < self._base_seconds:
-            self._base_seconds = seconds
+        self._update_estimates(sent_at, now, route)
         base_seconds = windows.bounded_base(self._base_seconds, route)
         target_seconds = base_seconds + windows.queueing_seconds
         if seconds > target_seconds:
@@ -321,15 +309,37 @@ class Window:
             if not waiter.called:
                 waiter.end(Unavailable(why))
 
+    def _update_estimates(self, sent_at: float, now: float, route: Route | None) -> None:
+        seconds = now - sent_at
+        # Sample only requests that did not overlap, so that one stall cannot raise both samples.
+        if sent_at >= self._sampled_at:
+            self._usual_seconds = min(seconds, self._sample_seconds)
+            self._sample_seconds, self._sampled_at = seconds, now
+        # An answer that is faster than any recent ping shows that the node is nearer again.
+        is_faster = 2 * seconds < self.latency_seconds
+        if is_faster and route is not None and seconds < route.link.idle_round_trip():
+            route.link.needs_round_trip = True
+        # The estimate rises at once, so that timeouts grow before attempts fail. It falls by a
+        # tenth of the difference. A larger part would let a few fast answers shorten the timeouts,
+        # and a smaller part would shed requests for longer after a stall.
+        if seconds > self.latency_seconds:
+            self.latency_seconds = seconds
+        else:
+            self.latency_seconds = 0.9 * self.latency_seconds + 0.1 * seconds
+        if seconds < self._base_seconds:
+            self._base_seconds = seconds
+
     def _check_distance(self, seconds: float, route: Route) -> None:
-        """An answer has taken *seconds*, although this window had too little load to delay it.
+        """An answer has taken *seconds*, while this window is nearly empty or at its minimum.
 
         The node may have become distant. Pings are rare while answers arrive, so the link may not
         know that yet. Once it does, the lowest latency from the time before no longer holds.
         """
         windows = self._windows
         if seconds <= windows.near_base_seconds_max + windows.queueing_seconds:
-            return  # a window gets used to this much without any distance
+            return  # `bounded_base` allows this latency even for a near node
+        if route.link.is_busy:
+            return  # its pings wait too, and more of them would add to its load
         if seconds > transit_seconds(route.link) + windows.queueing_seconds:
             route.link.needs_round_trip = True
         else:
@@ -440,6 +450,8 @@ class Windows:
         if seconds <= self.near_base_seconds_max:
             return seconds
         transit = transit_seconds(route.link) if route is not None else 0.0
+        if route is not None and route.link.is_busy:  # its pings may be slow for that reason
+            transit = min(transit, BASE_SECONDS_MAX)
         return min(seconds, max(self.near_base_seconds_max, transit))
 
     def expect_syncs_of(self, seconds: float) -> None:

@@ -2,7 +2,8 @@
 
 A node pings its few peers regularly. Thousands of clients would keep a node busy that way, so a
 client pings only while nothing arrives, and rarely if it is idle and the node asks for that.
-`Link.needs_round_trip` asks for more. The interval is in `kvtwist.wire.link.intervals`.
+`Link.needs_round_trip` asks for one more.
+The interval is in `kvtwist.wire.link.intervals`.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ class Link:
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar refusal_reason: the `HelloRefused.reason` that has ended the last attempt, also in TLS.
     :ivar round_trips: the seconds of the last few pings, also of earlier connections.
-    :ivar needs_round_trip: asks for a ping even while answers arrive, unless the peer is busy.
+    :ivar needs_round_trip: asks for one ping, even while answers arrive.
     :ivar hello_seconds: how long the last `Hello` with an answer has taken.
     :ivar step_began: when the latest step of connecting began: the dial, TLS or `Hello`.
     :ivar step_seconds: how long the slowest finished step of that attempt has taken.
@@ -451,8 +451,7 @@ class Link:
         if pings.has_interval_ended or self.is_quiet != was_quiet:
             self._on_ping(self)  # first, because a request from there can save the ping
         # Only an answer ends a noted silence, or measures a round trip.
-        measures = not self.round_trips or (self.needs_round_trip and not self.is_busy)
-        needs_answer = self.silence.is_noted or measures
+        needs_answer = self.silence.is_noted or not self.round_trips or self.needs_round_trip
         # A doubt about the peer suspends rare pings for this one tick.
         is_rare, self.is_in_doubt = self.has_rare_pings and not self.is_in_doubt, False
         if pings.take_ping(needs_answer, is_rare):

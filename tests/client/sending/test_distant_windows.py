@@ -1,6 +1,6 @@
 """A client must not take the distance to its nodes for an overload."""
 
-from kvtwist.client.sending.window import READS, START_MIN
+from kvtwist.client.sending.window import BASE_SECONDS_MAX, READS, START_MIN
 from kvtwist.wire.link.link import Link
 from tests.client.sending.test_overload import LoadCase, Outcomes
 
@@ -111,7 +111,23 @@ class VeryDistantTests(LoadCase):
         self.patch(Link, "is_busy", True)
         self.gets(5, 0.05)
         self.assert_no_pings()
-        self.assertTrue(self.link().needs_round_trip)
+
+    def test_a_client_that_never_rests_learns_that_the_node_is_near_again(self):
+        self.become_distant()
+        self.gets(20, 0.05)
+        self.assertAlmostEqual(self.link().idle_round_trip(), self.ROUND_TRIP_SECONDS)
+        self.move_away(0.001)
+        self.gets(3, 0.05)
+        self.assertLess(self.link().idle_round_trip(), 0.01)
+
+    def test_slow_pings_do_not_excuse_a_busy_node(self):
+        self.become_distant()
+        self.gets(20, 0.05)
+        windows = self.client._kv.runner.windows
+        route = self.client._kv.runner.leaders.connected(b"key", False)[1]
+        self.assertEqual(windows.bounded_base(1.0, route), 1.0)
+        self.patch(Link, "is_busy", True)
+        self.assertEqual(windows.bounded_base(1.0, route), BASE_SECONDS_MAX)
 
     def test_slow_pings_do_not_excuse_a_full_window(self):
         """Its own requests may be what delays the pings, on a narrow link."""
