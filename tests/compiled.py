@@ -43,8 +43,8 @@ MODULES = {
     "processes": "attacks quick_start signal_storm",
     "proxies.redis": "atomicity",
     "simulation.raft": "simulation",
-    "storage": "backup bitflips check crashes frames logs range_cache record_cache scan_work "
-    "snapshots states store watermarks worker",
+    "storage": "backup bitflips check checksums crashes disk_threads logs range_cache "
+    "record_cache scan_work snapshots states store watermarks",
     "testing": "memory_engine cluster machines",
     "wire": "commands handshake request_id values write_batch",
     "wire.amp": "arguments boxes codec",
@@ -87,16 +87,17 @@ SINGLE = (
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
 )
 """Of modules whose other tests use doubles, or would repeat these."""
+NAMES = [
+    *(f"tests.{folder}.test_{name}" for folder, names in MODULES.items() for name in names.split()),
+    *SINGLE,
+]
 
 
 def main() -> None:
     """Run them. The arguments are those of `tests.run`."""
     if not is_compiled():
         sys.exit(f"the kvtwist of {sys.executable} is not compiled")
-    names = [
-        f"tests.{folder}.test_{name}" for folder, names in MODULES.items() for name in names.split()
-    ]
-    run.main([*names, *SINGLE])
+    run.main(NAMES)
 
 
 if __name__ == "__main__":

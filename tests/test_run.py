@@ -14,7 +14,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.testing.processes import Processes, Program
-from tests import run, tiers
+from tests import compiled, run, tiers
 from tests.groups import ISOLATED, QUICK_START, REAL_TIME
 
 CHECKOUT = Path(__file__).resolve().parents[1]
@@ -87,10 +87,10 @@ class GroupTests(SynchronousTestCase):
         self.assertEqual(files - {name.rsplit(".", 2)[0] for name in groups()}, set())
 
     def test_named_tests_exist(self) -> None:
-        """After a rename, change the name in ``slow.txt``, ``groups.py`` or ``tiers.py``."""
+        """After a rename, change the name in ``slow.txt``, or in the module that lists it."""
         self.assertEqual([each for each in groups().values() if each == "start"], ["start"])
         self.assertEqual(run.recorded().keys() - groups().keys(), set())
-        for start in (*ISOLATED, *REAL_TIME):
+        for start in (*ISOLATED, *REAL_TIME, *compiled.NAMES):
             self.assertTrue(any(name.startswith(start) for name in groups()), start)
         for pattern in tiers.PATTERNS:
             self.assertTrue(any(tiers.matches(pattern, name) for name in groups()), pattern)

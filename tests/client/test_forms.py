@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -342,6 +343,8 @@ class BlockingTests(Suite, NodeCase):
                         kv.increment("count", 1)
                     kv.close()
                     status = 0
+                except Exception:
+                    traceback.print_exc()
                 finally:
                     os._exit(status)  # without the end of the test run
             children.append(child)
