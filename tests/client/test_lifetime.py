@@ -438,6 +438,28 @@ blocking.Client(peers).put("key", "v")
 """
         self.assert_prints(program, "patched\n")
 
+    def test_a_pause_while_the_thread_starts(self):
+        """A garbage collection holds the GIL, and is slow in a forked child with a large heap."""
+        program = """
+import _thread, ctypes
+real = _thread.start_new_thread
+def pause_and_run(run, arguments):
+    time.sleep(0.05)
+    ctypes.PyDLL(None).sleep(3)  # keeps the GIL
+    run(*arguments)
+_thread.start_new_thread = lambda *arguments: real(pause_and_run, arguments)
+print(blocking.Client(peers).increment("count").number)
+"""
+        self.assert_prints(program, "1\n")
+
+    def test_a_thread_that_never_runs(self):
+        program = """
+import _thread
+_thread.start_new_thread = lambda *arguments: 1
+print("--enable-threads" in fails(RuntimeError, lambda: blocking.Client(peers).get("key")))
+"""
+        self.assert_prints(program, "True\n")
+
 
 class LimitTests(SynchronousTestCase):
     def test_connections_of_one_host(self):

@@ -23,7 +23,8 @@ from kvtwist.runtime.real_clock import real_seconds
 
 _Result = TypeVar("_Result")
 
-_START_SECONDS = 2.0
+_START_WAITS, _START_WAIT_SECONDS = 20, 0.1
+"""Many short waits, so that a pause of the process, such as a garbage collection, uses only one."""
 _WAKE_SECONDS = 1.0
 
 
@@ -177,7 +178,7 @@ class LoopThread:
                 self._number = _thread.start_new_thread(self._run, (loop,))
                 self._started = loop, is_running
         started, is_running = self._started
-        if not is_running.wait(_START_SECONDS):
+        if not any(is_running.wait(_START_WAIT_SECONDS) for _ in range(_START_WAITS)):
             raise RuntimeError(
                 "this process does not run threads. With uWSGI, use --enable-threads"
             )
