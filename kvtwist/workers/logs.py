@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
+import sys
 from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
 from pathlib import Path
 from typing import Final, override
@@ -33,11 +34,24 @@ def configure(level: str | None = None) -> None:
     if not logger.hasHandlers():
         handler = logging.StreamHandler()
         handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
+        handler.addFilter(_is_not_shown_yet)
         logging.basicConfig(handlers=[handler])
     if level:
         logging.getLogger().setLevel(level.upper())
     if not logger.level and (level or not logger.isEnabledFor(logging.INFO)):
         logger.setLevel(logging.INFO)
+
+
+def _is_not_shown_yet(record: logging.LogRecord) -> bool:
+    """A handler below the root may write to standard error too, as Django's does in ``DEBUG``."""
+    logger = logging.getLogger(record.name)
+    while logger.parent is not None:
+        for handler in logger.handlers:
+            is_console = getattr(handler, "stream", None) is sys.stderr
+            if is_console and record.levelno >= handler.level and handler.filter(record):
+                return False
+        logger = logger.parent
+    return True
 
 
 def escape_tracebacks() -> None:

@@ -63,6 +63,32 @@ class HandlerCase(SynchronousTestCase):
         self.patch(logging, "lastResort", None)
 
 
+class ConsoleTests(HandlerCase):
+    """Under ``DEBUG``, Django has its own handler for standard error, and its records propagate."""
+
+    def printed(self, level=logging.NOTSET, accepts=True, stream=None):
+        self.patch(sys, "stderr", io.StringIO())
+        console = logging.StreamHandler(stream)
+        console.setLevel(level)
+        console.addFilter(lambda _: accepts)
+        logging.getLogger("framework").addHandler(console)
+        logs.configure()
+        logging.getLogger("framework.tasks").warning("hello")
+        return sys.stderr.getvalue()
+
+    def test_a_line_is_not_repeated(self):
+        self.assertEqual(self.printed(), "hello\n")
+
+    def test_a_line_below_the_other_handlers_level(self):
+        self.assertRegex(self.printed(level=logging.ERROR), r"\A.* WARNING hello\n\Z")
+
+    def test_a_line_that_the_other_handler_filters_out(self):
+        self.assertRegex(self.printed(accepts=False), r"\A.* WARNING hello\n\Z")
+
+    def test_a_line_that_goes_to_another_stream(self):
+        self.assertRegex(self.printed(stream=io.StringIO()), r"\A.* WARNING hello\n\Z")
+
+
 class EscapeTests(HandlerCase):
     FORGED = "\x1b[2J\r\u2028\n2027-01-01 00:00:00,000 INFO forged"
 
