@@ -315,7 +315,8 @@ class Window:
         if sent_at >= self._sampled_at:
             self._usual_seconds = min(seconds, self._sample_seconds)
             self._sample_seconds, self._sampled_at = seconds, now
-        # An answer that is faster than any recent ping shows that the node is nearer again.
+        # The node is nearer again if the latency halves, and is below that of any recent ping.
+        # Jitter alone must not ask for pings.
         is_faster = 2 * seconds < self.latency_seconds
         if is_faster and route is not None and seconds < route.link.idle_round_trip():
             route.link.needs_round_trip = True
