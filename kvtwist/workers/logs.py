@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
-import sys
+from functools import partial
 from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
 from pathlib import Path
 from typing import Final, override
@@ -34,7 +34,7 @@ def configure(level: str | None = None) -> None:
     if not logger.hasHandlers():
         handler = logging.StreamHandler()
         handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
-        handler.addFilter(_is_not_shown_yet)
+        handler.addFilter(partial(_is_not_shown_yet, handler.stream))
         logging.basicConfig(handlers=[handler])
     if level:
         logging.getLogger().setLevel(level.upper())
@@ -42,13 +42,13 @@ def configure(level: str | None = None) -> None:
         logger.setLevel(logging.INFO)
 
 
-def _is_not_shown_yet(record: logging.LogRecord) -> bool:
-    """A handler below the root may write to standard error too, as Django's does in ``DEBUG``."""
+def _is_not_shown_yet(stream: object, record: logging.LogRecord) -> bool:
+    """A handler below the root may write to *stream* too, as Django's does in ``DEBUG``."""
     logger = logging.getLogger(record.name)
     while logger.parent is not None:
         for handler in logger.handlers:
-            is_console = getattr(handler, "stream", None) is sys.stderr
-            if is_console and record.levelno >= handler.level and handler.filter(record):
+            is_same = getattr(handler, "stream", None) is stream
+            if is_same and record.levelno >= handler.level and handler.filter(record):
                 return False
         logger = logger.parent
     return True
