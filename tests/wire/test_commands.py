@@ -186,6 +186,7 @@ class CommandTests(SynchronousTestCase):
                     "cpu_share",
                     "wants_shares", "is_starved", "record_us", "matches", "stalled", "replaying",
                     "link_state", "link_ms", "link_rate", "link_load", "lost_member",
+                    "late_members",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],

@@ -190,6 +190,7 @@ class MapGossip:
             "link_rate": (report.link and report.link.bytes_per_second) or None,
             "link_load": (report.link and report.link.load_bytes_per_second) or None,
             "lost_member": (report.link and report.link.lost_member) or None,
+            "late_members": (report.link and report.link.late_members) or None,
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -305,7 +306,9 @@ def _checked_link(arguments: Arguments, topology: Topology) -> LinkReport | None
     )
     lost = arguments.get("lost_member")
     is_member = lost and any(each.name == lost for each in topology.members)
-    return LinkReport(state, trip_ms, rate, load, str(lost) if is_member else "")
+    told = arguments.get("late_members") or ()
+    late = tuple(each.name for each in topology.members if each.name in told)
+    return LinkReport(state, trip_ms, rate, load, str(lost) if is_member else "", late)
 
 
 def _checked_matches(name: str, numbers: Sequence[int], topology: Topology) -> tuple[Match, ...]:

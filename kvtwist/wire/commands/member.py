@@ -81,8 +81,8 @@ class Gossip(amp.Command):
     * ``stalled`` (optional): groups that the sender leads, and in which it cannot commit. Followers
       that replay must then acknowledge entries at once.
     * ``replaying`` (optional): groups in which the sender has yet to apply entries that it missed.
-    * ``link_state``, ``link_ms``, ``link_rate``, ``link_load`` and ``lost_member`` (optional):
-      the fields of `kvtwist.core.controller.slow_links.LinkReport`.
+    * ``link_state``, ``link_ms``, ``link_rate``, ``link_load``, ``lost_member`` and
+      ``late_members`` (optional): the fields of `kvtwist.core.controller.slow_links.LinkReport`.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -111,6 +111,7 @@ class Gossip(amp.Command):
         (b"link_rate", Natural(optional=True)),
         (b"link_load", Natural(optional=True)),
         (b"lost_member", amp.Unicode(optional=True)),
+        (b"late_members", amp.ListOf(amp.Unicode(), optional=True)),
     ]
     response: ClassVar[Pairs] = []
     errors: ClassVar[Errors] = {}

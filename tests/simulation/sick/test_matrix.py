@@ -32,6 +32,14 @@ class CellTests(SynchronousTestCase):
     def test_a_narrow_link(self):
         self.assertNotIn("--advertise", self.texts("narrow-link", seconds=16, severity=0.6)[-1])
 
+    def test_a_narrow_link_that_only_the_other_leaders_fill(self):
+        """The sick node's own pings are fast, but its followers' answers wait behind entries."""
+        row, severity = "narrow-link-large-values", 0.4229566381778995
+        result = Cell(Plan(row, "leader", "each", 927497587, 25.0, severity)).run()
+        self.assertEqual([each for each in result.failures if each > 15], [])
+        self.assertEqual(result.lost_locks, [])
+        self.assertIn(f"{result.sick} has a slow link", result.statuses[-1][2])
+
     def test_a_long_delay(self):
         self.passed("long-delay", "each", seconds=16)
 

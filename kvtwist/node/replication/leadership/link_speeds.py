@@ -37,7 +37,8 @@ PROBE_PAUSE_SECONDS_MAX: Final = 60.0
 LOAD_SECONDS: Final = 5.0
 """The load is averaged over about this time. With less, one large value would look like a crowd."""
 SILENCE_MS: Final = 2 * DISTANCE_MS_MAX
-"""A member's silence counts as a ping of this length, which leaves room for late timers."""
+"""A member's silence counts as a ping of this length, which leaves room for late timers. It is
+also the limit of `LinkReport.late_members`: after a pause, the last ping has waited less."""
 
 
 class LinkSpeeds:
@@ -81,21 +82,22 @@ class LinkSpeeds:
         alive: Mapping[str, LinkReport | None],
         led: Iterable[tuple[Group, Replica]],
         lag_ms: int | None,
-        silent: Container[str],
+        delayed: Container[str],
         lost_member: str,
     ) -> None:
         """Judge the link since the last call, and probe it while any member gives up leadership.
 
-        :param alive: the other members that have replicas, and are alive or *silent*.
+        :param alive: the other members that have replicas, and are alive or *delayed*.
         :param lag_ms: how late the timers have been; ``None`` if the node lacks CPU time, and so
             cannot tell how fast its link is.
-        :param silent: those that were silent a moment ago, and have lost only this node themselves.
+        :param delayed: those whose messages reach this node late, although its own pings may not
+            show that.
         :param lost_member: as in `LinkReport`.
         """
         others = {name: each for name, each in alive.items() if each is not None}
         trips_ms = {name: round(1000 * self._transport.ping_seconds(name)) for name in alive}
         # On a lossy link, the one ping of a second mostly misses the gaps for which commits wait.
-        trips_ms |= {name: max(ms, SILENCE_MS) for name, ms in trips_ms.items() if name in silent}
+        trips_ms |= {name: max(ms, SILENCE_MS) for name, ms in trips_ms.items() if name in delayed}
         load = self._measure_load()
         commit_ms, committed_bytes = self._measure_groups(
             led if lag_ms is not None else (), trips_ms, others
@@ -115,10 +117,15 @@ class LinkSpeeds:
             self._bytes_per_second,
             load,
             lost_member,
+            tuple(filter(self._is_late, alive)),
         )
         self._judge.measured(self._seconds(), sample, others.values())
         if self.is_slow != was_slow:
             self._events.add("link_speed", is_slow=self.is_slow, round_trip_ms=commit_ms)
+
+    def _is_late(self, name: str) -> bool:
+        """Only the control link counts, because it carries the answers to that member's appends."""
+        return any(1000 * each >= SILENCE_MS for each in self._transport.round_trips(name)[-1:])
 
     def _measure_load(self) -> int:
         """Return `LinkReport.load_bytes_per_second`. Each change of that is gossiped at once."""

@@ -3,6 +3,7 @@
 from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.node.controller.gossip import MapGossip
+from kvtwist.node.replication.leadership.link_speeds import LinkSpeeds
 from tests.cluster import ip_of
 from tests.inside import partitions_of
 from tests.node.replication.leadership.test_slow_disks import LeadershipCase
@@ -73,6 +74,22 @@ class SharedLogTests(LeadershipCase):
         self.network.delay_seconds = lambda *ends: 2 * usual(*ends)
         self.cluster.run(20)
         self.assertEqual(self.leads(), self.before)
+
+    def test_a_pause_does_not_make_a_member_late(self):
+        late, look = set(), LinkSpeeds.look
+
+        def noting(speeds, *arguments):
+            look(speeds, *arguments)
+            late.update(speeds.report.late_members)
+
+        self.patch(LinkSpeeds, "look", noting)
+        host = self.network.host(ip_of(self.leader))
+        for seconds in (0.7, 1.4, 2.1, 2.8):
+            host.freeze()
+            self.cluster.run(seconds)
+            host.thaw()
+            self.write(2)
+        self.assertEqual(late, set())
 
     def test_it_stays_without_a_majority_of_the_others(self):
         self.cluster.crash(self.leader % 3 + 1)
