@@ -38,7 +38,7 @@ class CellTests(SynchronousTestCase):
         result = Cell(Plan(row, "leader", "each", 927497587, 25.0, severity)).run()
         self.assertEqual([each for each in result.failures if each > 15], [])
         self.assertEqual(result.lost_locks, [])
-        self.assertIn(f"{result.sick} has a slow link", result.statuses[-1][2])
+        self.assertIn(f"{result.sick} carries only", result.statuses[-1][2])
 
     def test_a_long_delay(self):
         self.passed("long-delay", "each", seconds=16)

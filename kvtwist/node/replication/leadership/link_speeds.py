@@ -24,6 +24,7 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.wire.commands import Ping
+from kvtwist.wire.link.intervals import DEFAULT_TIMES
 from kvtwist.wire.link.link import Link
 from kvtwist.wire.write_batch import WriteBatch
 
@@ -37,8 +38,9 @@ PROBE_PAUSE_SECONDS_MAX: Final = 60.0
 LOAD_SECONDS: Final = 5.0
 """The load is averaged over about this time. With less, one large value would look like a crowd."""
 SILENCE_MS: Final = 2 * DISTANCE_MS_MAX
-"""A member's silence counts as a ping of this length, which leaves room for late timers. It is
-also the limit of `LinkReport.late_members`: after a pause, the last ping has waited less."""
+"""A member's silence counts as a ping of this length, which leaves room for late timers."""
+LATE_MS: Final = round(1000 * DEFAULT_TIMES.ping_interval_seconds)
+"""A ping of this length makes a member late. After a mere pause, the newest one has waited less."""
 
 
 class LinkSpeeds:
@@ -82,25 +84,29 @@ class LinkSpeeds:
         alive: Mapping[str, LinkReport | None],
         led: Iterable[tuple[Group, Replica]],
         lag_ms: int | None,
-        delayed: Container[str],
+        silent: Container[str],
         lost_member: str,
+        late_at: Container[str],
     ) -> None:
         """Judge the link since the last call, and probe it while any member gives up leadership.
 
-        :param alive: the other members that have replicas, and are alive or *delayed*.
+        :param alive: the other members that have replicas, and are alive or *silent*.
         :param lag_ms: how late the timers have been; ``None`` if the node lacks CPU time, and so
             cannot tell how fast its link is.
-        :param delayed: those whose messages reach this node late, although its own pings may not
-            show that.
+        :param silent: those that were silent a moment ago, and have lost only this node themselves.
         :param lost_member: as in `LinkReport`.
+        :param late_at: those that have this node in their `LinkReport.late_members`.
         """
         others = {name: each for name, each in alive.items() if each is not None}
         trips_ms = {name: round(1000 * self._transport.ping_seconds(name)) for name in alive}
         # On a lossy link, the one ping of a second mostly misses the gaps for which commits wait.
-        trips_ms |= {name: max(ms, SILENCE_MS) for name, ms in trips_ms.items() if name in delayed}
+        trips_ms |= {name: max(ms, SILENCE_MS) for name, ms in trips_ms.items() if name in silent}
+        # A follower answers on its own connection, behind the entries of the groups that it leads.
+        # The pings of this node use another connection, and miss that wait.
+        waits_ms = trips_ms | {n: max(ms, LATE_MS) for n, ms in trips_ms.items() if n in late_at}
         load = self._measure_load()
         commit_ms, committed_bytes = self._measure_groups(
-            led if lag_ms is not None else (), trips_ms, others
+            led if lag_ms is not None else (), waits_ms, others
         )
         healthy = [name for name, each in others.items() if not each.gives_up_leadership]
         if not self.is_slow and len(healthy) == len(others):  # nobody compares links now
@@ -117,7 +123,7 @@ class LinkSpeeds:
             self._bytes_per_second,
             load,
             lost_member,
-            tuple(filter(self._is_late, alive)),
+            tuple(filter(self._is_late, alive if lag_ms is not None else ())),
         )
         self._judge.measured(self._seconds(), sample, others.values())
         if self.is_slow != was_slow:
@@ -125,7 +131,8 @@ class LinkSpeeds:
 
     def _is_late(self, name: str) -> bool:
         """Only the control link counts, because it carries the answers to that member's appends."""
-        return any(1000 * each >= SILENCE_MS for each in self._transport.round_trips(name)[-1:])
+        pings = self._transport.round_trips(name) or [0.0]
+        return 1000 * pings[-1] >= LATE_MS
 
     def _measure_load(self) -> int:
         """Return `LinkReport.load_bytes_per_second`. Each change of that is gossiped at once."""
