@@ -63,7 +63,7 @@ def with_slow_links(summary: Summary, slow: Collection[str]) -> Summary:
 def slow_link_notes(slow: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     for name, link in slow.items():
         if link["round_trip_ms"] >= DISTANCE_MS_MAX:
-            how = f"needs {duration(link['round_trip_ms'] / 1000)} for a round trip"
+            how = f"needs at least {duration(link['round_trip_ms'] / 1000)} for a round trip"
         elif link["bytes_per_second"] < FAST_BYTES_PER_SECOND:
             how = f"carries only {size(link['bytes_per_second'])} a second, or loses packets"
         else:

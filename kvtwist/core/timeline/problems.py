@@ -139,7 +139,7 @@ class LinkSpeedChange(Episode):
         if speed == "ok":
             return f"{node} may lead again: the links of the others are no better."
         needs = duration(self.round_trip_seconds)
-        return f"{node} gives up leadership: a round trip to its followers takes {needs}."
+        return f"{node} gives up leadership: a round trip to its followers takes at least {needs}."
 
 
 class CpuShareChange(Episode):

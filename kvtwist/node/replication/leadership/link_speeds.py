@@ -38,9 +38,11 @@ PROBE_PAUSE_SECONDS_MAX: Final = 60.0
 LOAD_SECONDS: Final = 5.0
 """The load is averaged over about this time. With less, one large value would look like a crowd."""
 SILENCE_MS: Final = 2 * DISTANCE_MS_MAX
-"""A member's silence counts as a ping of this length, which leaves room for late timers."""
+"""A member's silence, or its late pings to this node, count as a ping of this length. That leaves
+room for late timers."""
 LATE_MS: Final = round(1000 * DEFAULT_TIMES.ping_interval_seconds)
-"""A ping of this length makes a member late. After a mere pause, the newest one has waited less."""
+"""A ping of this length makes a member late. One is sent in each such interval, so after a mere
+pause the newest has waited less."""
 
 
 class LinkSpeeds:
@@ -86,7 +88,7 @@ class LinkSpeeds:
         lag_ms: int | None,
         silent: Container[str],
         lost_member: str,
-        late_at: Container[str],
+        waiting: Container[str],
     ) -> None:
         """Judge the link since the last call, and probe it while any member gives up leadership.
 
@@ -95,18 +97,19 @@ class LinkSpeeds:
             cannot tell how fast its link is.
         :param silent: those that were silent a moment ago, and have lost only this node themselves.
         :param lost_member: as in `LinkReport`.
-        :param late_at: those that have this node in their `LinkReport.late_members`.
+        :param waiting: those that have this node in their `LinkReport.late_members`.
         """
         others = {name: each for name, each in alive.items() if each is not None}
         trips_ms = {name: round(1000 * self._transport.ping_seconds(name)) for name in alive}
         # On a lossy link, the one ping of a second mostly misses the gaps for which commits wait.
-        trips_ms |= {name: max(ms, SILENCE_MS) for name, ms in trips_ms.items() if name in silent}
-        # A follower answers on its own connection, behind the entries of the groups that it leads.
-        # The pings of this node use another connection, and miss that wait.
-        waits_ms = trips_ms | {n: max(ms, LATE_MS) for n, ms in trips_ms.items() if n in late_at}
+        # A member also answers on its own connection, behind the entries that it sends as leader.
+        # The pings and probes of this node use other connections, and miss that wait.
+        for name in alive:
+            if name in silent or name in waiting:
+                trips_ms[name] = max(trips_ms[name], SILENCE_MS)
         load = self._measure_load()
         commit_ms, committed_bytes = self._measure_groups(
-            led if lag_ms is not None else (), waits_ms, others
+            led if lag_ms is not None else (), trips_ms, others
         )
         healthy = [name for name, each in others.items() if not each.gives_up_leadership]
         if not self.is_slow and len(healthy) == len(others):  # nobody compares links now

@@ -4,6 +4,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.node.controller.gossip import MapGossip
 from kvtwist.node.replication.leadership.link_speeds import LinkSpeeds
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from tests.cluster import ip_of
 from tests.inside import partitions_of
 from tests.node.replication.leadership.test_slow_disks import LeadershipCase
@@ -58,7 +59,8 @@ class SharedLogTests(LeadershipCase):
         self.write(6)
         self.cluster.run(10)
         self.assertEqual(self.leads()[self.leader], 0)
-        self.assertIn(f"{self.name} needs 0.6 s for a round trip", str(self.status()["notes"]))
+        notes = str(self.status()["notes"])
+        self.assertIn(f"{self.name} needs at least 0.6 s for a round trip", notes)
 
     def test_distance_keeps_a_preferred_leader_and_blocks_no_switch(self):
         self.result(self.client.change_map("set", "leaders", f"node:{self.name}"))
@@ -75,7 +77,8 @@ class SharedLogTests(LeadershipCase):
         self.cluster.run(20)
         self.assertEqual(self.leads(), self.before)
 
-    def test_a_pause_does_not_make_a_member_late(self):
+    def late_members(self):
+        """Return a set that collects all members that anyone reports as late from now on."""
         late, look = set(), LinkSpeeds.look
 
         def noting(speeds, *arguments):
@@ -83,7 +86,19 @@ class SharedLogTests(LeadershipCase):
             late.update(speeds.report.late_members)
 
         self.patch(LinkSpeeds, "look", noting)
-        host = self.network.host(ip_of(self.leader))
+        return late
+
+    def test_only_members_that_are_not_busy_report_late_pings(self):
+        late = self.late_members()
+        busy = self.patch(RaftTransport, "is_busy", True)
+        self.delay(0.15, 0.3, 0.45, 0.6, 0.6, 0.6, 0.6)
+        self.assertEqual(late, set())
+        busy.restore()
+        self.write(3)
+        self.assertIn(self.name, late)
+
+    def test_a_pause_does_not_make_a_member_late(self):
+        late, host = self.late_members(), self.network.host(ip_of(self.leader))
         for seconds in (0.7, 1.4, 2.1, 2.8):
             host.freeze()
             self.cluster.run(seconds)
