@@ -62,12 +62,14 @@ def with_slow_links(summary: Summary, slow: Collection[str]) -> Summary:
 
 def slow_link_notes(slow: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     for name, link in slow.items():
+        facts = []
+        if link["bytes_per_second"] < FAST_BYTES_PER_SECOND:
+            rate = size(link["bytes_per_second"])
+            facts.append(f"carries only {rate} a second, or loses packets")
         if link["round_trip_ms"] >= DISTANCE_MS_MAX:
-            how = f"needs at least {duration(link['round_trip_ms'] / 1000)} for a round trip"
-        elif link["bytes_per_second"] < FAST_BYTES_PER_SECOND:
-            how = f"carries only {size(link['bytes_per_second'])} a second, or loses packets"
-        else:
-            how = "was slow, and is fast now"
+            seconds = duration(link["round_trip_ms"] / 1000)
+            facts.append(f"needs at least {seconds} for a round trip")
+        how = ", and ".join(facts) or "was slow, and is fast now"
         yield (
             f"the link of {name} {how}: it leads again when its link has been as fast as those of "
             "the other members for a while"

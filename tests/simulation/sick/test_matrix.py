@@ -39,10 +39,10 @@ class CellTests(SynchronousTestCase):
         result = Cell(Plan(row, "leader", "each", 927497587, 25.0, severity)).run()
         self.assertEqual([each for each in result.failures if each > 15], [])
         self.assertEqual(result.lost_locks, [])
-        self.assertIn(f"{result.sick} has a slow link", result.statuses[-1][2])
+        self.assertIn(f"{result.sick} carries only", result.statuses[-1][2])
 
     def test_a_link_that_is_narrow_only_inbound_stays_slow_while_it_is_full(self):
-        """Probes measure the other direction, in which all links are equal."""
+        """Probes measure the other direction, in which all links are equal, and none is fast."""
 
         def rate(sender):
             return sender.host.network.slow_hosts.get(sender.other.host.ip, 2_000_000)
