@@ -12,6 +12,9 @@ replicate.
    jobs delay no renewal. Beyond it, they wait like all others.
 4. A large request may exceed the budget, and leaves a *debt* that later iterations pay. Only large
    requests wait for that, and small requests of other callers pass them.
+5. Requests that are late in the run queue wait here too, even if the budget has room. Queueing one
+   costs less than beginning it, so the backlog moves here, where it can be refused. The run queue
+   knows no timeouts, and would hold each request until its client has given up.
 """
 
 from __future__ import annotations
@@ -143,8 +146,8 @@ class AdmissionControl:
     def try_admit(self, caller: object, name: bytes, arguments: Values, size: int = 0) -> bool:
         """Return whether a request may begin at once. If not, `wait` must follow.
 
-        1. If the budgets of work and bytes have room, the request need not queue behind others, and
-           the engine is not full, the request begins and is charged.
+        1. If the budgets of work and bytes have room, the request is not late and need not queue
+           behind others, and the engine is not full, the request begins and is charged.
         2. Otherwise only an urgent request begins (rule 3 of the module). Its command must have
            urgent budget left, and it must share no key with a waiting request of the same caller.
         """
@@ -154,6 +157,7 @@ class AdmissionControl:
         is_spent = not self._has_budget_for(weight) or self._bytes.is_spent
         if (
             is_spent
+            or self._reads.is_late
             or (self._waiting and self._must_queue(caller, weight))
             or self._is_engine_full()
         ):

@@ -21,6 +21,9 @@ SLICE_SECONDS: Final = 0.02
 """The time for one read while no other connection waits."""
 CROWDED_SLICE_SECONDS: Final = 0.002
 """The time for a read while other connections wait. One reactor iteration can have many reads."""
+LATE_SECONDS: Final = 0.3
+"""A connection is late after so long without a read, and its requests then wait for admission. With
+less, an ordinary burst would pay for a second queue."""
 OVERDUE_SECONDS: Final = 1.0
 """In a flood, a connection in `RunQueue.on_overdue` is closed after so long without a read. With
 more, the node parses attempts that have timed out."""
@@ -37,6 +40,7 @@ class RunQueue:
 
     :ivar total_seconds: the duration of all reads so far.
     :ivar is_exhausted: whether new reads must wait for a later iteration.
+    :ivar is_late: whether the connection that is being resumed has waited for `LATE_SECONDS`.
     :ivar on_overdue: maps the *resume* of a connection to a function that closes it. The queue
         calls that if many connections wait, and this one was not read for `OVERDUE_SECONDS`.
     """
@@ -49,7 +53,7 @@ class RunQueue:
         self.on_overdue: dict[Callable[[], None], Callable[[], None]] = {}
         self._slice_seconds = SLICE_SECONDS
         self._began = self._spent_seconds = self.total_seconds = 0.0
-        self._has_timer = self.is_exhausted = False
+        self._has_timer = self.is_exhausted = self.is_late = False
 
     def begin(self) -> None:
         """A connection starts to handle requests."""
@@ -112,6 +116,7 @@ class RunQueue:
                 shared_seconds = max(CROWDED_SLICE_SECONDS, SLICE_SECONDS / count)
                 self._slice_seconds = SLICE_SECONDS if seconds < light_seconds else shared_seconds
                 began = self._waiting.pop(resume)
+                self.is_late = self._seconds() > began + LATE_SECONDS
                 resume()
                 # A connection that waits again has only handled buffered bytes, and not read its
                 # socket. It keeps its old start time, so that it can become overdue.
@@ -119,6 +124,7 @@ class RunQueue:
                     self._waiting[resume] = began
                 used[resume] = seconds + self.total_seconds - before
         finally:
+            self.is_late = False
             self._slice_seconds = CROWDED_SLICE_SECONDS if self._waiting else SLICE_SECONDS
             # This runs after an exception too: nothing else would resume the paused connections.
             if self._waiting:

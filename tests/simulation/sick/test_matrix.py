@@ -30,6 +30,12 @@ class CellTests(SynchronousTestCase):
         moves = Cell(Plan("cpu-limit", "leader", "each", 50, 9.0, 0.88)).run().moves
         self.assertEqual([max(each) < 7 for each in moves.values()], [True] * 3, moves)
 
+    def test_an_overloaded_core_goes_on_serving_a_few_clients(self):
+        """Their time slices let in less than the budget, so the backlog forms in the run queue."""
+        for seed in (771610873, 771610876):
+            plan = Plan("overloaded-slower-core", "leader", "one", seed, 0.0, 0.9)
+            self.assertEqual(failed_checks(plan, Cell(plan).run()), [], seed)
+
     def test_a_narrow_link(self):
         self.assertNotIn("--advertise", self.texts("narrow-link", seconds=16, severity=0.6)[-1])
 

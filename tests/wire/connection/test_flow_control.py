@@ -49,8 +49,10 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder,
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX
-from kvtwist.wire.overload.run_queue import SLICE_SECONDS, RunQueue
+from kvtwist.wire.overload.admission_control import AdmissionControl
+from kvtwist.wire.overload.run_queue import LATE_SECONDS, SLICE_SECONDS, RunQueue
 from kvtwist.wire.rate_limited_log import INTERVAL_SECONDS, RateLimitedLog
+from kvtwist.wire.write_batch import WriteBatch
 from tests.wire.boxes import answer_box, request_box
 
 SECONDS = 5.0
@@ -338,6 +340,34 @@ class RunQueueTests(FlowTestCase):
         self.assertFalse(servers[0].aborted)
         self.flood(10)
         self.assertEqual([each for each in servers if each.aborted], servers[:1])
+
+    def test_only_late_requests_wait_for_admission(self):
+        """The budget has room for all of them, but nothing refuses a request in the run queue."""
+        begun, timers = [], []
+
+        def get(_, arguments):
+            begun.append(arguments["key"])
+            self.clock.rightNow += 0.4 * SLICE_SECONDS
+            return {"version": 0}
+
+        reactor = SimpleNamespace(callLater=lambda _, run, act: timers.append(act))
+        seconds, table = self.timeouts.seconds, responders({Get: get})
+        admission = AdmissionControl(reactor, seconds, WriteBatch(), self.queue, lambda: None)
+        late, other = (
+            Transport(Connection(self.timeouts, table, run_queue=self.queue, admission=admission))
+            for _ in range(2)
+        )
+        keys = [b"%d" % number for number in range(12)]
+        late.say(b"".join(ask(Get, number, key=key) for number, key in enumerate(keys)))
+        self.next_turn()
+        self.assertEqual(begun, keys[:6])
+
+        self.clock.rightNow += LATE_SECONDS
+        self.next_turn()
+        self.assertEqual((begun, late.is_reading), (keys[:6], True))
+        timers.pop()()
+        other.say(ask(Get, key=b"other"))
+        self.assertEqual(begun, [*keys, b"other"])
 
     def test_a_member_never_waits(self) -> None:
         """Requests of other members never wait. Otherwise busy clients would make a leader look
