@@ -60,6 +60,9 @@ TURN_WEIGHT_MAX: Final = 16
 """A caller's turn ends at this weight."""
 SMALL_WEIGHT_MAX: Final = 2 * JOB_WEIGHT
 """A heavier request is large. One that adds a job and a few keys is small."""
+COMPARISONS_PER_WEIGHT: Final = 128
+"""Comparing keys with so many waiting requests costs as much as a small put. With less, a few
+renewals behind long queues would use up the urgent budget of all callers."""
 REPAID_PART_MIN: Final = 1 / 2
 """Each iteration lowers the debt by this part of its budget, even if small requests use it all.
 With less, small requests starve large ones."""
@@ -169,9 +172,8 @@ class AdmissionControl:
             self._measure()
             keys, earlier = keys_of(arguments), self._waiting.get(caller, ())
             # Comparing the keys costs CPU time too, so it is charged even if the request then
-            # waits. A larger divisor would allow more comparisons with a long queue; a smaller one
-            # would leave less budget for urgent requests.
-            weight += len(earlier) // 16
+            # waits.
+            weight += len(earlier) // COMPARISONS_PER_WEIGHT
             self._urgent[name] = self._urgent.get(name, 0) + weight
             # Requests of one caller for the same key keep their order.
             passes = all(keys.isdisjoint(keys_of(each.arguments)) for each in earlier)

@@ -22,8 +22,8 @@ SLICE_SECONDS: Final = 0.02
 CROWDED_SLICE_SECONDS: Final = 0.002
 """The time for a read while other connections wait. One reactor iteration can have many reads."""
 LATE_SECONDS: Final = 0.3
-"""A connection is late after so long without a read, and its requests then wait for admission. With
-less, an ordinary burst would pay for a second queue."""
+"""A connection is late after so long without reading its socket, and its requests then wait for
+admission. With less, an ordinary burst would pay for a second queue."""
 OVERDUE_SECONDS: Final = 1.0
 """In a flood, a connection in `RunQueue.on_overdue` is closed after so long without a read. With
 more, the node parses attempts that have timed out."""
@@ -40,7 +40,7 @@ class RunQueue:
 
     :ivar total_seconds: the duration of all reads so far.
     :ivar is_exhausted: whether new reads must wait for a later iteration.
-    :ivar is_late: whether the connection that is being resumed has waited for `LATE_SECONDS`.
+    :ivar is_late: whether the connection that is being resumed is late (`LATE_SECONDS`).
     :ivar on_overdue: maps the *resume* of a connection to a function that closes it. The queue
         calls that if many connections wait, and this one was not read for `OVERDUE_SECONDS`.
     """

@@ -139,6 +139,13 @@ class AdmissionTests(SynchronousTestCase):
         self.offer("a", 100, b"Touch", version=1)
         self.assertEqual(len(self.begun), 8)
 
+    def test_renewals_behind_long_queues_cost_little_but_not_nothing(self):
+        self.exhaust()
+        for caller in "abcdef":
+            self.offer(caller, 300)
+            self.offer(caller, name=b"Touch", key=b"lock", version=1)
+        self.assertEqual(self.begun, ["a0", "b0", "c0"])
+
     def test_a_release_passes_no_write_of_its_own_client(self):
         self.exhaust()
         self.offer("a")
