@@ -4,7 +4,6 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.node.controller.gossip import MapGossip
 from kvtwist.node.replication.leadership.link_speeds import LinkSpeeds
-from kvtwist.node.replication.messaging.transport import RaftTransport
 from tests.cluster import ip_of
 from tests.inside import partitions_of
 from tests.node.replication.leadership.test_slow_disks import LeadershipCase
@@ -90,11 +89,12 @@ class SharedLogTests(LeadershipCase):
 
     def test_only_members_that_are_not_busy_report_late_pings(self):
         late = self.late_members()
-        busy = self.patch(RaftTransport, "is_busy", True)
-        self.delay(0.15, 0.3, 0.45, 0.6, 0.6, 0.6, 0.6)
+        for seconds in (0.15, 0.3, 0.45, 0.6, 0.6, 0.6, 0.6):
+            for node in self.cluster.nodes.values():
+                partitions_of(node)._host._transport.connections.announce_busy()
+            self.delay(seconds)
         self.assertEqual(late, set())
-        busy.restore()
-        self.write(3)
+        self.write(5)
         self.assertIn(self.name, late)
 
     def test_a_pause_does_not_make_a_member_late(self):
