@@ -46,6 +46,11 @@ def check(name, session_key):
     assert SessionStore(session_key)["name"] == name, name
     assert cache.get_many(entries(name)) == entries(name), name
 
+def check_all():
+    for number, visit in enumerate(visits()):
+        check(*visit)
+        print("checked", number, flush=True)
+
 def serve(process):
     "Each request also reads what the last one has stored, in whichever process."
     number = 0
@@ -124,7 +129,11 @@ class SiteTests(UpgradeCase):
         eventually("all tasks", lambda: self.names("mailed") == self.names("visits"))
         worker.signal(signal.SIGTERM)
         self.assert_succeeds(worker)
-        self.assert_succeeds(self.shell(of_today, "[shop.check(*each) for each in shop.visits()]"))
+        # A slow machine has more visits and checks them more slowly, so only a stall is a hang.
+        checker = self.shell(of_today, "shop.check_all()")
+        for number in range(0, len(self.names("visits")), 100):
+            checker.wait_for(f"checked {number}\n")
+        self.assert_succeeds(checker)
         self.assertEqual(len((directory / "mailed").read_text().split()), len(self.names("visits")))
 
     def test_the_settings_of_its_guide(self):
