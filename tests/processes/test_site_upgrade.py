@@ -129,7 +129,7 @@ class SiteTests(UpgradeCase):
         eventually("all tasks", lambda: self.names("mailed") == self.names("visits"))
         worker.signal(signal.SIGTERM)
         self.assert_succeeds(worker)
-        # A slow machine has more visits and checks them more slowly, so only a stall is a hang.
+        # A slow machine has more visits, so the limit against hangs holds for each hundred.
         checker = self.shell(of_today, "shop.check_all()")
         for number in range(0, len(self.names("visits")), 100):
             checker.wait_for(f"checked {number}\n")
